@@ -68,14 +68,14 @@ pub fn place(key: u64) -> u64 {
 
 /// Returns the position of point `number` of a node on the ring.
 #[must_use]
-pub fn point(node: u64, number: u32) -> u64 {
-    fmix64(node ^ u64::from(number).wrapping_mul(GOLDEN_RATIO))
+pub fn point(node_hash: u64, number: u32) -> u64 {
+    fmix64(node_hash ^ u64::from(number).wrapping_mul(GOLDEN_RATIO))
 }
 
 /// Returns the score of a node for a key (Thaler and Ravishankar 1998: highest random weight).
 #[must_use]
-pub fn score(key: u64, node: u64) -> u64 {
-    fmix64(key ^ node)
+pub fn score(key: u64, node_hash: u64) -> u64 {
+    fmix64(key ^ node_hash)
 }
 
 /// The finalizer of MurmurHash3: a change of one input bit changes each output bit with probability one half.
@@ -88,19 +88,19 @@ fn fmix64(mut bits: u64) -> u64 {
 }
 
 /// Hashes `tag ‖ u32le(length of name) ‖ name ‖ rest`.
-fn hash_tagged<const N: usize>(tag: [u8; TAG_BYTES], name: &[u8], rest: [u8; N]) -> u64 {
+fn hash_tagged<const N: usize>(tag: [u8; TAG_BYTES], name: &[u8], suffix: [u8; N]) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
     let length = saturating_u32(name.len()).to_le_bytes();
     if name.len() > SHORT_NAME_BYTES {
-        return xxh3_64(&[&tag[..], &length, name, &rest].concat());
+        return xxh3_64(&[&tag[..], &length, name, &suffix].concat());
     }
     let mut bytes = [0; SHORT_NAME_BYTES + OVERHEAD_BYTES];
     bytes[..TAG_BYTES].copy_from_slice(&tag);
     bytes[TAG_BYTES..NAME_START].copy_from_slice(&length);
-    let end = NAME_START + name.len();
-    bytes[NAME_START..end].copy_from_slice(name);
-    bytes[end..end + N].copy_from_slice(&rest);
-    xxh3_64(&bytes[..end + N])
+    let name_end = NAME_START + name.len();
+    bytes[NAME_START..name_end].copy_from_slice(name);
+    bytes[name_end..name_end + N].copy_from_slice(&suffix);
+    xxh3_64(&bytes[..name_end + N])
 }
 
 #[cfg(test)]

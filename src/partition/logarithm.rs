@@ -61,18 +61,19 @@ const fn widen(value: u64) -> u128 {
 /// Returns `-log2(hash / 2^64)` with 48 fractional bits: from just above 0 to 65. The higher the hash, the lower the
 /// result.
 pub(super) fn negative_log2(hash: u64) -> u64 {
-    let zeros = hash.leading_zeros();
-    if zeros == u64::BITS {
+    let leading_zeros = hash.leading_zeros();
+    if leading_zeros == u64::BITS {
         // Zero has no logarithm. It gets one more than a hash of 1, whose result is 64.
         return 65 << FRACTION_BITS;
     }
     // The shift removes the leading one. The rest is the fraction of a number from 1 to below 2.
-    let fraction = (hash << zeros) << 1;
+    let fraction = (hash << leading_zeros) << 1;
     let step = to_usize(fraction >> (u64::BITS - STEP_BITS));
-    let within = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION_BITS));
-    let rise = u128::from(TABLE[step + 1] - TABLE[step]);
-    let interpolated = u64::try_from((rise * within) >> FRACTION_BITS).expect("less than one step");
-    (u64::from(zeros + 1) << FRACTION_BITS) - (TABLE[step] + interpolated)
+    let position_in_step = u128::from((fraction << STEP_BITS) >> (u64::BITS - FRACTION_BITS));
+    let step_height = u128::from(TABLE[step + 1] - TABLE[step]);
+    let interpolated =
+        u64::try_from((step_height * position_in_step) >> FRACTION_BITS).expect("less than one step");
+    (u64::from(leading_zeros + 1) << FRACTION_BITS) - (TABLE[step] + interpolated)
 }
 
 #[cfg(test)]

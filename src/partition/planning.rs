@@ -65,12 +65,12 @@ pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<P
 #[must_use]
 pub fn placements(metadata: &Metadata) -> Vec<Placement> {
     let mut placements = Vec::with_capacity(metadata.partitions());
-    for (topic, record) in metadata.topics() {
-        for (number, partition) in (0..).zip(&record.partitions) {
+    for (topic, topic_record) in metadata.topics() {
+        for (number, partition) in (0..).zip(&topic_record.partitions) {
             placements.push(Placement {
                 partition: PartitionId { topic, number },
-                key: hash::key(&record.spec.name, number),
-                factor: record.spec.replicas,
+                key: hash::key(&topic_record.spec.name, number),
+                factor: topic_record.spec.replicas,
                 replicas: partition.target().to_vec(),
             });
         }
@@ -114,28 +114,28 @@ pub fn assign(
     (first, count): (u32, u32),
     replicas: u16,
 ) -> Result<Vec<Vec<NodeId>>, AssignError> {
-    let total = to_u64(metadata.partitions()).saturating_add(u64::from(count));
-    if usize::try_from(total).is_ok_and(|total| total > PARTITIONS_MAX) {
-        return Err(AssignError::TooMany(total));
+    let partition_count = to_u64(metadata.partitions()).saturating_add(u64::from(count));
+    if usize::try_from(partition_count).is_ok_and(|partition_count| partition_count > PARTITIONS_MAX) {
+        return Err(AssignError::TooMany(partition_count));
     }
     let mut nodes = recipient_nodes(metadata, replicas)?;
     for node in &mut nodes {
         node.burden = to_u64(metadata.replica_count(node.id));
     }
-    let mut led = SortedMap::new();
+    let mut leadership_counts = SortedMap::new();
     for (_, partition) in metadata.all_partitions() {
         let preferred_leader = partition.target()[0];
-        *led.entry(preferred_leader).or_default() += 1;
+        *leadership_counts.entry(preferred_leader).or_default() += 1;
     }
-    let placement = |number| Placement {
+    let placement_of = |number| Placement {
         // A new topic has no ID yet. Any ID will do, because only this topic is planned.
         partition: PartitionId { topic: TopicId::new(0), number },
         key: hash::key(topic, number),
         factor: replicas,
         replicas: Vec::new(),
     };
-    let wanted: Vec<Placement> = (first..first.saturating_add(count)).map(placement).collect();
-    Ok(place(&nodes, &wanted, &led)?.into_iter().map(|change| change.to).collect())
+    let new_placements: Vec<Placement> = (first..first.saturating_add(count)).map(placement_of).collect();
+    Ok(place(&nodes, &new_placements, &leadership_counts)?.into_iter().map(|change| change.to).collect())
 }
 
 /// Returns the nodes that get the replicas of new partitions.
@@ -143,15 +143,15 @@ fn recipient_nodes(metadata: &Metadata, replicas: u16) -> Result<Vec<PlanNode>, 
     let is_given_up = |_| false;
     let mut recipients = nodes(metadata, is_given_up);
     recipients.retain(|node| node.standing != PlanNodeState::Leaves);
-    let mut inactive: Vec<PlanNode> =
+    let mut inactive_nodes: Vec<PlanNode> =
         recipients.extract_if(.., |node| node.standing == PlanNodeState::Keeps).collect();
-    let missing = usize::from(replicas).saturating_sub(recipients.len());
-    if missing > inactive.len().min(metadata.inactive_max(replicas)) {
+    let missing_count = usize::from(replicas).saturating_sub(recipients.len());
+    if missing_count > inactive_nodes.len().min(metadata.inactive_max(replicas)) {
         return Err(AssignError::TooFewNodes { replicas, nodes: recipients.len() });
     }
     // The nodes whose records changed last were active most recently, and are the most likely to return.
-    inactive.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
-    let restarting = inactive.into_iter().take(missing);
-    recipients.extend(restarting.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
+    inactive_nodes.sort_by_key(|node| Reverse(metadata.node(node.id).map(|record| record.changed)));
+    let recently_active_nodes = inactive_nodes.into_iter().take(missing_count);
+    recipients.extend(recently_active_nodes.map(|node| PlanNode { standing: PlanNodeState::Takes, ..node }));
     Ok(recipients)
 }

@@ -119,9 +119,9 @@ impl OpaqueBatch {
         if !is_sound(bytes) {
             return Err(RecordsError::Checksum);
         }
-        let batch =
+        let to_batch =
             |(format, count)| OpaqueBatch { format, count, bytes: bytes.slice(OPAQUE_HEADER_BYTES..) };
-        Ok(opaque_header(bytes).map(batch))
+        Ok(opaque_header(bytes).map(to_batch))
     }
 }
 
@@ -165,11 +165,11 @@ pub fn length(record: &Record) -> usize {
 pub fn encode(records: &[Record]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
     bytes.put_u64_le(CHECKSUM_PLACEHOLDER);
-    let size = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
+    let length_of = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
     for record in records {
-        bytes.put_u32_le(record.key.as_ref().map_or(0, |key| size(key) + 1));
+        bytes.put_u32_le(record.key.as_ref().map_or(0, |key| length_of(key) + 1));
         bytes.put_slice(record.key.as_deref().unwrap_or_default());
-        bytes.put_u32_le(size(&record.value));
+        bytes.put_u32_le(length_of(&record.value));
         bytes.put_slice(&record.value);
     }
     seal(bytes)
@@ -242,7 +242,9 @@ pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
 /// Returns whether the checksum matches.
 #[must_use]
 pub fn is_sound(bytes: &[u8]) -> bool {
-    bytes.split_first_chunk().is_some_and(|(sum, rest)| u64::from_le_bytes(*sum) == checksum(rest))
+    bytes
+        .split_first_chunk()
+        .is_some_and(|(stored_checksum, rest)| u64::from_le_bytes(*stored_checksum) == checksum(rest))
 }
 
 /// Decodes the first `count` records.
@@ -278,8 +280,8 @@ pub(super) fn check_count(bytes: &Bytes, count: u32) -> Result<(), RecordsError>
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
     }
-    if let Some((_, stated)) = opaque_header(bytes) {
-        return if stated == count { Ok(()) } else { Err(RecordsError::Count) };
+    if let Some((_, stated_count)) = opaque_header(bytes) {
+        return if stated_count == count { Ok(()) } else { Err(RecordsError::Count) };
     }
     let mut rest = &bytes[CHECKSUM_BYTES..];
     for _ in 0..count {

@@ -29,7 +29,7 @@ pub struct Rendezvous {
 struct HashedNode {
     node: RingNode,
     /// Hash of its ID.
-    hashed: u64,
+    id_hash: u64,
 }
 
 /// The score of a node for one key.
@@ -43,7 +43,7 @@ struct Candidate<'a> {
 
 impl Candidate<'_> {
     /// Compares two candidates: the better one is greater. A tie goes to the smaller ID.
-    fn order(&self, other: &Candidate<'_>) -> Ordering {
+    fn compare(&self, other: &Candidate<'_>) -> Ordering {
         let own_cost = u128::from(self.cost) * u128::from(other.node.weight);
         let other_cost = u128::from(other.cost) * u128::from(self.node.weight);
         let by_cost = other_cost.cmp(&own_cost);
@@ -80,8 +80,8 @@ impl Rendezvous {
         if node.weight == 0 {
             return Err(RingError::Weightless(node.id));
         }
-        let hashed = hash::node(&node.id);
-        self.nodes.insert(node.id.clone(), HashedNode { node, hashed });
+        let id_hash = hash::node(&node.id);
+        self.nodes.insert(node.id.clone(), HashedNode { node, id_hash });
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl Rendezvous {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        self.candidates(key).max_by(Candidate::order).map(|candidate| candidate.node.id.as_str())
+        self.candidates(key).max_by(Candidate::compare).map(|candidate| candidate.node.id.as_str())
     }
 
     /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
@@ -119,16 +119,16 @@ impl Rendezvous {
     #[must_use]
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();
-        candidates.sort_unstable_by(|a, b| b.order(a));
+        candidates.sort_unstable_by(|a, b| b.compare(a));
         let mut chosen: Vec<Candidate<'_>> = Vec::new();
         let mut skipped: Vec<Candidate<'_>> = Vec::new();
         for candidate in candidates {
             if chosen.len() == count {
                 break;
             }
-            let is_taken =
+            let shares_rack =
                 |other: &Candidate<'_>| other.node.rack.is_some() && other.node.rack == candidate.node.rack;
-            if policy == RackPolicy::Spread && chosen.iter().any(is_taken) {
+            if policy == RackPolicy::Spread && chosen.iter().any(shares_rack) {
                 skipped.push(candidate);
             } else {
                 chosen.push(candidate);
@@ -138,8 +138,8 @@ impl Rendezvous {
     }
 
     fn candidates(&self, key: u64) -> impl Iterator<Item = Candidate<'_>> {
-        self.nodes.values().map(move |HashedNode { node, hashed }| {
-            let score = hash::score(key, *hashed);
+        self.nodes.values().map(move |HashedNode { node, id_hash }| {
+            let score = hash::score(key, *id_hash);
             Candidate { node, score, cost: negative_log2(score) }
         })
     }

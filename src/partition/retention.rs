@@ -42,10 +42,10 @@ use crate::base::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
-/// Divisor for chunks of up to [`SMALL_BYTES`] and [`CLOCK_SKEW_MAX`] seconds, so that a short log has no chunk for each small batch.
-const SMALL_DIVISOR: u32 = 16;
+/// Divisor for chunks of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_MAX`] seconds, so that a short log has no chunk for each small batch.
+const SMALL_CHUNK_DIVISOR: u32 = 16;
 /// Size up to which a chunk counts as small.
-const SMALL_BYTES: u64 = 16 * 1024;
+const SMALL_CHUNK_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
 pub(super) const CLOCK_SKEW_MAX: u32 = 60;
 
@@ -87,15 +87,15 @@ impl fmt::Display for Retention {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Chunks {
     /// The chunks, in the order of the log.
-    all: VecDeque<Chunk>,
+    chunks: VecDeque<Chunk>,
     /// Total size of the chunks.
     bytes: u64,
     /// Latest timestamp of any batch.
-    newest: WallSeconds,
+    newest_timestamp: WallSeconds,
     /// Timestamp of the last batch that has one.
-    last: WallSeconds,
+    last_timestamp: WallSeconds,
     /// Earliest timestamp in the log.
-    oldest: Option<WallSeconds>,
+    oldest_timestamp: Option<WallSeconds>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -106,7 +106,7 @@ struct Chunk {
     end: Offset,
     bytes: u64,
     /// Timestamp of its first batch, or of its last batch if the timestamps fall after this chunk.
-    began: WallSeconds,
+    first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
     latest: WallSeconds,
     /// Lowest of the earlier timestamps that are far above its own, or [`NO_CONTRADICTION`] if there is none.
@@ -126,68 +126,89 @@ impl Chunks {
         self.add(first, end, length, time, WallSeconds::UNKNOWN);
     }
 
-    /// Appends a batch whose header has the timestamp `time`. Its age counts from `written`, which may be unknown.
-    fn add(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds, written: WallSeconds) {
-        let contradicted_by = self.contradiction(time);
+    /// Appends a batch whose header has the timestamp `timestamp`. Its age counts from `written_at`, which may be unknown.
+    fn add(
+        &mut self,
+        first: Offset,
+        end: Offset,
+        length: u32,
+        timestamp: WallSeconds,
+        written_at: WallSeconds,
+    ) {
+        let contradicted_by = self.lowest_contradiction(timestamp);
         let bytes = u64::from(length);
-        let new =
-            Chunk { first, end, bytes, began: time, latest: written, contradicted_by, received_at: None };
-        let falls = time < self.last;
-        self.record_times(&new);
-        self.bytes += bytes;
-        let bytes_max = chunk_limit(self.bytes, SMALL_BYTES);
-        let log_seconds = self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0);
-        let span = chunk_limit(log_seconds.into(), CLOCK_SKEW_MAX.into());
-        let can_merge = |last: &Chunk| {
-            let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
-            let has_same_clock = !falls && last.contradicted_by == contradicted_by;
-            last.bytes + bytes <= bytes_max && is_near && has_same_clock
+        let new_chunk = Chunk {
+            first,
+            end,
+            bytes,
+            first_timestamp: timestamp,
+            latest: written_at,
+            contradicted_by,
+            received_at: None,
         };
-        match self.all.back_mut() {
-            Some(last) if can_merge(last) => {
-                last.end = end;
-                last.bytes += bytes;
-                last.received_at = None;
-                last.latest = last.latest.max(written);
+        let is_before_last = timestamp < self.last_timestamp;
+        self.record_timestamps(&new_chunk);
+        self.bytes += bytes;
+        let bytes_max = chunk_limit(self.bytes, SMALL_CHUNK_BYTES);
+        let log_seconds =
+            self.last_timestamp.0.saturating_sub(self.oldest_timestamp.unwrap_or(self.last_timestamp).0);
+        let span_seconds_max = chunk_limit(log_seconds.into(), CLOCK_SKEW_MAX.into());
+        let can_merge = |last_chunk: &Chunk| {
+            let is_within_span =
+                u64::from(timestamp.0.abs_diff(last_chunk.first_timestamp.0)) <= span_seconds_max;
+            let has_same_clock = !is_before_last && last_chunk.contradicted_by == contradicted_by;
+            last_chunk.bytes + bytes <= bytes_max && is_within_span && has_same_clock
+        };
+        match self.chunks.back_mut() {
+            Some(last_chunk) if can_merge(last_chunk) => {
+                last_chunk.end = end;
+                last_chunk.bytes += bytes;
+                last_chunk.received_at = None;
+                last_chunk.latest = last_chunk.latest.max(written_at);
             }
-            Some(_) | None => self.all.push_back(new),
+            Some(_) | None => self.chunks.push_back(new_chunk),
         }
     }
 
-    /// Returns the lowest timestamp in the log that is far above `time`, or [`NO_CONTRADICTION`].
+    /// Returns the lowest timestamp in the log that is far above `timestamp`, or [`NO_CONTRADICTION`].
     ///
-    /// The lowest is enough: if it lies in the future, so do all others that contradict `time`.
-    fn contradiction(&self, time: WallSeconds) -> WallSeconds {
-        let is_far_above = |other: &WallSeconds| time.0.saturating_add(CLOCK_SKEW_MAX) < other.0;
-        if !is_far_above(&self.newest) {
+    /// The lowest is enough: if it lies in the future, so do all others that contradict `timestamp`.
+    fn lowest_contradiction(&self, timestamp: WallSeconds) -> WallSeconds {
+        let is_far_above = |other: &WallSeconds| timestamp.0.saturating_add(CLOCK_SKEW_MAX) < other.0;
+        if !is_far_above(&self.newest_timestamp) {
             return NO_CONTRADICTION;
         }
         // The last chunk has usually found the answer already.
-        if let Some(last_chunk) = self.all.back()
-            && last_chunk.began <= time
+        if let Some(last_chunk) = self.chunks.back()
+            && last_chunk.first_timestamp <= timestamp
             && is_far_above(&last_chunk.contradicted_by)
         {
             return last_chunk.contradicted_by;
         }
-        let earlier_timestamps = self.all.iter().map(|chunk| chunk.began).chain(self.oldest);
-        earlier_timestamps.filter(is_far_above).fold(self.newest, WallSeconds::min)
+        let earlier_timestamps =
+            self.chunks.iter().map(|chunk| chunk.first_timestamp).chain(self.oldest_timestamp);
+        earlier_timestamps.filter(is_far_above).fold(self.newest_timestamp, WallSeconds::min)
     }
 
     /// Updates the timestamps of the index for the chunk `next`, which is about to be appended.
-    fn record_times(&mut self, next: &Chunk) {
-        if next.began < self.last
-            && let Some(peak) = self.all.iter_mut().rfind(|chunk| chunk.began != WallSeconds::UNKNOWN)
+    fn record_timestamps(&mut self, next: &Chunk) {
+        if next.first_timestamp < self.last_timestamp
+            && let Some(peak) =
+                self.chunks.iter_mut().rfind(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN)
         {
-            peak.began = self.last;
+            peak.first_timestamp = self.last_timestamp;
         }
-        if next.began != WallSeconds::UNKNOWN {
-            self.newest = self.newest.max(next.began);
-            self.last = next.began;
-            self.oldest = Some(self.oldest.map_or(next.began, |oldest| oldest.min(next.began)));
+        if next.first_timestamp != WallSeconds::UNKNOWN {
+            self.newest_timestamp = self.newest_timestamp.max(next.first_timestamp);
+            self.last_timestamp = next.first_timestamp;
+            self.oldest_timestamp = Some(
+                self.oldest_timestamp.map_or(next.first_timestamp, |oldest| oldest.min(next.first_timestamp)),
+            );
         }
         if next.latest != WallSeconds::UNKNOWN {
             // Earlier batches were written before this one.
-            for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.latest == WallSeconds::UNKNOWN) {
+            for chunk in self.chunks.iter_mut().rev().take_while(|chunk| chunk.latest == WallSeconds::UNKNOWN)
+            {
                 chunk.latest = next.latest;
                 chunk.contradicted_by = next.contradicted_by;
             }
@@ -195,23 +216,27 @@ impl Chunks {
     }
 
     /// Appends the chunks of a later part of the log.
-    pub(crate) fn extend(&mut self, later: &Chunks) {
-        let newest = self.newest;
-        self.all.reserve_exact(later.all.len());
-        for mut chunk in later.all.iter().copied() {
-            if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest.0 {
-                let earlier = self.contradiction(chunk.latest);
-                let has_own = chunk.contradicted_by != NO_CONTRADICTION;
-                chunk.contradicted_by = if has_own { earlier.min(chunk.contradicted_by) } else { earlier };
+    pub(crate) fn extend(&mut self, later_chunks: &Chunks) {
+        let newest_timestamp = self.newest_timestamp;
+        self.chunks.reserve_exact(later_chunks.chunks.len());
+        for mut chunk in later_chunks.chunks.iter().copied() {
+            if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0 {
+                let earlier_contradiction = self.lowest_contradiction(chunk.latest);
+                let has_own_contradiction = chunk.contradicted_by != NO_CONTRADICTION;
+                chunk.contradicted_by = if has_own_contradiction {
+                    earlier_contradiction.min(chunk.contradicted_by)
+                } else {
+                    earlier_contradiction
+                };
             }
-            self.record_times(&chunk);
-            self.all.push_back(chunk);
+            self.record_timestamps(&chunk);
+            self.chunks.push_back(chunk);
         }
-        self.bytes += later.bytes;
-        let has_timestamps = later.newest != WallSeconds::default();
+        self.bytes += later_chunks.bytes;
+        let has_timestamps = later_chunks.newest_timestamp != WallSeconds::default();
         if has_timestamps {
-            self.newest = self.newest.max(later.newest);
-            self.last = later.last;
+            self.newest_timestamp = self.newest_timestamp.max(later_chunks.newest_timestamp);
+            self.last_timestamp = later_chunks.last_timestamp;
         }
     }
 
@@ -219,7 +244,7 @@ impl Chunks {
     ///
     /// So they were written before `now`, whatever the clock of their leader showed.
     pub(crate) fn mark_received(&mut self, now: Instant) {
-        for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.received_at.is_none()) {
+        for chunk in self.chunks.iter_mut().rev().take_while(|chunk| chunk.received_at.is_none()) {
             chunk.received_at = Some(now);
         }
     }
@@ -235,15 +260,15 @@ impl Chunks {
     pub fn were_written_by(&mut self, _wall: WallSeconds) {}
 
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
-    pub(crate) fn stamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
+    pub(crate) fn next_timestamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
         let Some(wall) = wall else { return WallSeconds::UNKNOWN };
-        let is_within_skew = self.last.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX);
-        if is_within_skew { wall.max(self.last) } else { wall }
+        let is_within_skew = self.last_timestamp.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX);
+        if is_within_skew { wall.max(self.last_timestamp) } else { wall }
     }
 
     /// Returns the timestamp of the last batch that has one.
-    pub(crate) fn last(&self) -> WallSeconds {
-        self.last
+    pub(crate) fn last_timestamp(&self) -> WallSeconds {
+        self.last_timestamp
     }
 
     /// Returns a part of the log in which timestamps do not fall. The first batch that may have been written at or after `time`
@@ -251,20 +276,20 @@ impl Chunks {
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
     pub(crate) fn search(&self, time: WallSeconds) -> Range<Offset> {
-        let mut part = Offset::default()..Offset::default();
-        let mut highest = WallSeconds::default();
-        for chunk in self.all.iter().filter(|chunk| chunk.began != WallSeconds::UNKNOWN) {
-            if time <= chunk.began {
-                let continues = part.end == chunk.first || chunk.first == self.all[0].first;
-                let end = if continues { chunk.end } else { part.end };
-                return part.start..end;
+        let mut offsets = Offset::default()..Offset::default();
+        let mut highest_timestamp = WallSeconds::default();
+        for chunk in self.chunks.iter().filter(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN) {
+            if time <= chunk.first_timestamp {
+                let is_adjacent = offsets.end == chunk.first || chunk.first == self.chunks[0].first;
+                let end = if is_adjacent { chunk.end } else { offsets.end };
+                return offsets.start..end;
             }
-            if highest <= chunk.began {
-                part = chunk.first..chunk.end;
-                highest = chunk.began;
+            if highest_timestamp <= chunk.first_timestamp {
+                offsets = chunk.first..chunk.end;
+                highest_timestamp = chunk.first_timestamp;
             }
         }
-        part
+        offsets
     }
 
     /// Returns the size of the log's records in bytes, as far as it is known.
@@ -275,35 +300,35 @@ impl Chunks {
     /// Returns whether the size is the sum of those of the chunks. Only a decoded index can lack that property.
     #[cfg(feature = "storage")]
     pub(crate) fn adds_up(&self) -> bool {
-        self.all.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
+        self.chunks.iter().try_fold(0, |sum: u64, chunk| sum.checked_add(chunk.bytes)) == Some(self.bytes)
     }
 
     /// Returns the latest timestamp of any batch.
     #[must_use]
     pub fn latest(&self) -> WallSeconds {
-        self.newest
+        self.newest_timestamp
     }
 
     /// Removes everything from `end` on.
     pub fn truncate(&mut self, end: Offset) {
-        while let Some(last) = self.all.pop_back_if(|chunk| chunk.first >= end) {
-            self.bytes -= last.bytes;
+        while let Some(last_chunk) = self.chunks.pop_back_if(|chunk| chunk.first >= end) {
+            self.bytes -= last_chunk.bytes;
         }
-        if let Some(last) = self.all.back_mut()
-            && last.end > end
+        if let Some(last_chunk) = self.chunks.back_mut()
+            && last_chunk.end > end
         {
             // The size of the rest is unknown. Counting it as zero keeps the log longer, not shorter.
-            self.bytes -= core::mem::take(&mut last.bytes);
-            last.end = end;
+            self.bytes -= core::mem::take(&mut last_chunk.bytes);
+            last_chunk.end = end;
         }
     }
 
     /// Removes the chunks that end at or before `start`.
     pub fn trim(&mut self, start: Offset) {
-        while let Some(first) = self.all.pop_front_if(|chunk| chunk.end <= start) {
-            self.bytes -= first.bytes;
-            if first.began != WallSeconds::UNKNOWN {
-                self.oldest = Some(first.began);
+        while let Some(first_chunk) = self.chunks.pop_front_if(|chunk| chunk.end <= start) {
+            self.bytes -= first_chunk.bytes;
+            if first_chunk.first_timestamp != WallSeconds::UNKNOWN {
+                self.oldest_timestamp = Some(first_chunk.first_timestamp);
             }
         }
     }
@@ -319,21 +344,22 @@ impl Chunks {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
         let is_uncommitted = |chunk: &&Chunk| chunk.end > keep.committed;
         let uncommitted_bytes: u64 =
-            self.all.iter().rev().take_while(is_uncommitted).map(|chunk| chunk.bytes).sum();
-        let mut remaining = self.bytes - uncommitted_bytes;
-        let mut start = None;
-        let mut credible = self.all.iter().filter(|chunk| keep.is_credible(chunk)).peekable();
-        for chunk in self.all.iter().take_while(|chunk| keep.may_drop(chunk)) {
-            remaining -= chunk.bytes;
+            self.chunks.iter().rev().take_while(is_uncommitted).map(|chunk| chunk.bytes).sum();
+        let mut remaining_bytes = self.bytes - uncommitted_bytes;
+        let mut new_start = None;
+        let mut credible_chunks = self.chunks.iter().filter(|chunk| keep.is_credible(chunk)).peekable();
+        for chunk in self.chunks.iter().take_while(|chunk| keep.may_drop(chunk)) {
+            remaining_bytes -= chunk.bytes;
             // A chunk was written no later than the first credible chunk at or after it.
-            credible.next_if(|credible| credible.end < chunk.end);
-            let written = credible.peek().map_or(WallSeconds::UNKNOWN, |credible| credible.latest);
-            if !keep.exceeds_size(remaining) && !keep.is_too_old(chunk, written) {
+            credible_chunks.next_if(|credible_chunks| credible_chunks.end < chunk.end);
+            let written_at =
+                credible_chunks.peek().map_or(WallSeconds::UNKNOWN, |credible_chunks| credible_chunks.latest);
+            if !keep.exceeds_size(remaining_bytes) && !keep.is_too_old(chunk, written_at) {
                 break;
             }
-            start = Some(chunk.end);
+            new_start = Some(chunk.end);
         }
-        start
+        new_start
     }
 }
 
@@ -342,7 +368,7 @@ impl Chunks {
 /// A chunk of up to `small_chunk_max` may be a larger part of the log.
 fn chunk_limit(log_size: u64, small_chunk_max: u64) -> u64 {
     let regular_limit = log_size / u64::from(CHUNK_DIVISOR);
-    let small_limit = (log_size / u64::from(SMALL_DIVISOR)).min(small_chunk_max);
+    let small_limit = (log_size / u64::from(SMALL_CHUNK_DIVISOR)).min(small_chunk_max);
     regular_limit.max(small_limit)
 }
 
@@ -368,8 +394,8 @@ impl Keep {
         is_past_retry_window && chunk.end <= self.committed
     }
 
-    fn exceeds_size(&self, remaining: u64) -> bool {
-        self.retention.bytes.is_some_and(|kept| remaining >= kept)
+    fn exceeds_size(&self, remaining_bytes: u64) -> bool {
+        self.retention.bytes.is_some_and(|retention_bytes| remaining_bytes >= retention_bytes)
     }
 
     /// Returns whether nothing shows that the clock was wrong when this chunk was written.
@@ -379,18 +405,19 @@ impl Keep {
             return true;
         }
         let is_future = |time: WallSeconds| wall.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
-        let was_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
-        !is_future(chunk.latest) && !was_behind
+        let was_clock_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
+        !is_future(chunk.latest) && !was_clock_behind
     }
 
-    fn is_too_old(&self, chunk: &Chunk, written: WallSeconds) -> bool {
-        let Some(kept) = self.retention.seconds else { return false };
-        let held_until = chunk.received_at.map(|received_at| received_at + Duration::from_secs(kept.into()));
+    fn is_too_old(&self, chunk: &Chunk, written_at: WallSeconds) -> bool {
+        let Some(retention_seconds) = self.retention.seconds else { return false };
+        let held_until =
+            chunk.received_at.map(|received_at| received_at + Duration::from_secs(retention_seconds.into()));
         if held_until.is_some_and(|until| until < self.now) {
             return true;
         }
         let Some(wall) = self.wall else { return false };
-        written.0.checked_add(kept).is_some_and(|kept_until| kept_until < wall.0)
+        written_at.0.checked_add(retention_seconds).is_some_and(|kept_until| kept_until < wall.0)
     }
 }
 
@@ -495,7 +522,7 @@ mod tests {
     #[test]
     fn future_timestamp_does_not_affect_later_batches_and_expires_with_next() {
         let hour = Retention { bytes: None, seconds: Some(3600) };
-        assert_eq!(stamped(&[1000, 90_000_000]).stamp(Some(WallSeconds(2000))), WallSeconds(2000));
+        assert_eq!(stamped(&[1000, 90_000_000]).next_timestamp(Some(WallSeconds(2000))), WallSeconds(2000));
         let chunks = stamped(&[1000, 90_000_000, 2000, 3000]);
         assert_eq!([5000, 5700, 6700].map(|wall| begin(&chunks, hour, wall)), [Some(1), Some(3), Some(4)]);
     }
@@ -536,7 +563,7 @@ mod tests {
     #[test]
     fn small_batches_share_chunks_also_after_one_without_a_time() {
         let times: Vec<u32> = [u32::MAX].into_iter().chain(1000..3000).collect();
-        let chunks = stamped(&times).all.len();
+        let chunks = stamped(&times).chunks.len();
         assert!(chunks < 150, "{chunks} chunks");
     }
 
@@ -544,14 +571,18 @@ mod tests {
     fn batch_without_timestamp_inherits_age_of_next_batch() {
         let hour = keep(Retention { bytes: None, seconds: Some(3600) }, 900_000);
         let mut chunks = Chunks::default();
-        assert_eq!(chunks.stamp(None), WallSeconds::UNKNOWN);
+        assert_eq!(chunks.next_timestamp(None), WallSeconds::UNKNOWN);
         chunks.push(Offset::new(0), Offset::new(1), 10, WallSeconds::UNKNOWN);
         chunks.mark_received(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), None);
         chunks.push(Offset::new(1), Offset::new(2), 10, WallSeconds(1000));
         chunks.mark_received(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), Some(Offset::new(2)));
-        assert_eq!(chunks.stamp(Some(WallSeconds(990))), WallSeconds(1000), "clocks differ a little");
+        assert_eq!(
+            chunks.next_timestamp(Some(WallSeconds(990))),
+            WallSeconds(1000),
+            "clocks differ a little"
+        );
     }
 
     #[test]
@@ -571,11 +602,15 @@ mod tests {
     fn truncated_and_trimmed_bytes_are_not_counted() {
         let mut chunks = chunks(10);
         chunks.truncate(Offset::new(75));
-        assert_eq!((chunks.all.len(), chunks.bytes), (8, 700), "the length of a part of a batch is unknown");
+        assert_eq!(
+            (chunks.chunks.len(), chunks.bytes),
+            (8, 700),
+            "the length of a part of a batch is unknown"
+        );
         chunks.truncate(Offset::new(70));
-        assert_eq!((chunks.all.len(), chunks.bytes), (7, 700), "the part is gone");
+        assert_eq!((chunks.chunks.len(), chunks.bytes), (7, 700), "the part is gone");
         chunks.trim(Offset::new(35));
-        assert_eq!((chunks.all.len(), chunks.bytes), (4, 400), "the first one is a part of a batch");
+        assert_eq!((chunks.chunks.len(), chunks.bytes), (4, 400), "the first one is a part of a batch");
         chunks.truncate(Offset::new(35));
         assert_eq!(chunks.bytes, 0);
         chunks.clear();
@@ -585,7 +620,7 @@ mod tests {
     #[test]
     fn chunks_are_few_however_long_the_log_is() {
         let mut chunks = chunks(1_000_000);
-        assert!(chunks.all.len() < 10_000, "{} chunks", chunks.all.len());
+        assert!(chunks.chunks.len() < 10_000, "{} chunks", chunks.chunks.len());
         let kept = Retention { bytes: Some(10_000_000), seconds: None };
         let start = begin(&chunks, kept, 0).expect("most is dropped");
         // Of a log of 100,000,000 bytes a share is 195,312.

@@ -13,7 +13,7 @@ const DIFFERENCE_MIN: usize = 2;
 pub(crate) struct Racks<'a> {
     metadata: &'a Metadata,
     /// Number of those nodes in each rack. `None` counts the nodes without one.
-    available: SortedMap<Option<&'a str>, usize>,
+    available_by_rack: SortedMap<Option<&'a str>, usize>,
 }
 
 /// A rack that holds more replicas of a partition than it has to.
@@ -25,11 +25,11 @@ pub(crate) struct Crowding<'a> {
 
 impl<'a> Racks<'a> {
     pub(crate) fn of(metadata: &'a Metadata) -> Racks<'a> {
-        let mut available = SortedMap::new();
+        let mut available_count = SortedMap::new();
         for (_, record) in metadata.nodes().filter(|(_, record)| is_available(record)) {
-            *available.entry(record.rack.as_deref()).or_default() += 1;
+            *available_count.entry(record.rack.as_deref()).or_default() += 1;
         }
-        Racks { metadata, available }
+        Racks { metadata, available_by_rack: available_count }
     }
 
     /// Returns whether a partition has a replica outside of its ISR, has too few replicas, or could span more racks.
@@ -42,19 +42,21 @@ impl<'a> Racks<'a> {
     /// Returns the rack with the most of these replicas, if one of them could move to a rack that has at least two fewer.
     pub(crate) fn crowding(&self, replicas: &[NodeId]) -> Option<Crowding<'a>> {
         let records = || replicas.iter().filter_map(|node| self.metadata.node(*node));
-        let inside = |rack: Option<&'a str>| records().filter(move |record| record.rack.as_deref() == rack);
+        let records_in_rack =
+            |rack: Option<&'a str>| records().filter(move |record| record.rack.as_deref() == rack);
         let racks = records().filter_map(|record| record.rack.as_deref());
-        let counted = racks.map(|rack| Crowding { rack, replicas: inside(Some(rack)).count() });
-        let fullest = counted.max_by_key(|crowding| crowding.replicas)?;
-        if fullest.replicas < DIFFERENCE_MIN {
+        let rack_counts = racks.map(|rack| Crowding { rack, replicas: records_in_rack(Some(rack)).count() });
+        let fullest_rack = rack_counts.max_by_key(|crowding| crowding.replicas)?;
+        if fullest_rack.replicas < DIFFERENCE_MIN {
             return None;
         }
-        let replicas_max = fullest.replicas - DIFFERENCE_MIN;
-        let is_better = |(rack, available): (&Option<&'a str>, &usize)| {
-            let has_free_node = inside(*rack).filter(|record| is_available(record)).count() < *available;
-            has_free_node && (rack.is_none() || inside(*rack).count() <= replicas_max)
+        let replicas_max = fullest_rack.replicas - DIFFERENCE_MIN;
+        let is_better_rack = |(rack, available_count): (&Option<&'a str>, &usize)| {
+            let has_free_node =
+                records_in_rack(*rack).filter(|record| is_available(record)).count() < *available_count;
+            has_free_node && (rack.is_none() || records_in_rack(*rack).count() <= replicas_max)
         };
-        self.available.iter().any(is_better).then_some(fullest)
+        self.available_by_rack.iter().any(is_better_rack).then_some(fullest_rack)
     }
 }
 

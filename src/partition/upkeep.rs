@@ -122,12 +122,12 @@ impl Ranges {
     pub(crate) fn remove(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         let Range { start, end } = offsets;
         while start < end
-            && let Some(found) = self.last_before(partition, end)
-            && start < found.end
+            && let Some(range) = self.last_before(partition, end)
+            && start < range.end
         {
-            self.0.remove(&(partition, found.start));
-            let parts = [found.start..start, end..found.end].into_iter().filter(|part| !part.is_empty());
-            self.0.extend(parts.map(|part| ((partition, part.start), part.end)));
+            self.0.remove(&(partition, range.start));
+            let remainders = [range.start..start, end..range.end].into_iter().filter(|part| !part.is_empty());
+            self.0.extend(remainders.map(|part| ((partition, part.start), part.end)));
         }
     }
 
@@ -139,7 +139,7 @@ impl Ranges {
 
     /// Returns whether a range has one of these offsets.
     pub(crate) fn overlaps(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
-        self.last_before(partition, offsets.end).is_some_and(|found| offsets.start < found.end)
+        self.last_before(partition, offsets.end).is_some_and(|range| offsets.start < range.end)
     }
 
     /// Iterates over the ranges that begin at `from` or later.
@@ -147,11 +147,11 @@ impl Ranges {
         &self,
         from: Option<(PartitionId, Offset)>,
     ) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
-        let later = match from {
+        let entries = match from {
             Some(from) => self.0.range(from..),
             None => self.0.range(..),
         };
-        later.map(|((partition, start), end)| (*partition, *start..*end))
+        entries.map(|((partition, start), end)| (*partition, *start..*end))
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -26,8 +26,8 @@ impl Controller {
         metadata: &Metadata,
         observation: NodeObservation,
     ) -> Verdict {
-        let unwatched = Watch::default();
-        let watch = self.watches.get(&node).unwrap_or(&unwatched);
+        let empty_watch = Watch::default();
+        let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let claimant = self.valid_claimant(now, watch, observation);
         let Some(record) = metadata.node(node) else {
             // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
@@ -50,15 +50,15 @@ impl Controller {
                 NodeState::Fenced | NodeState::Active | NodeState::ShuttingDown => {}
             }
         }
-        let life = swim_state_of(record, observation);
+        let swim_state = swim_state_of(record, observation);
         match record.state {
             NodeState::Fenced if !observation.is_member => {
-                let is_empty = metadata.partitions_of(node).next().is_none();
-                if is_empty { Verdict::Forget } else { Verdict::Away }
+                let has_no_replicas = metadata.partitions_of(node).next().is_none();
+                if has_no_replicas { Verdict::Forget } else { Verdict::Away }
             }
-            NodeState::Fenced => self.verdict_on_fenced(now, record, watch, life),
+            NodeState::Fenced => self.verdict_on_fenced(now, record, watch, swim_state),
             NodeState::Active | NodeState::ShuttingDown => {
-                self.verdict_on_unfenced(now, record, watch, observation.is_member, life)
+                self.verdict_on_unfenced(now, record, watch, observation.is_member, swim_state)
             }
         }
     }
@@ -87,7 +87,7 @@ impl Controller {
         now: Instant,
         record: &NodeRecord,
         watch: &Watch,
-        life: Option<Life>,
+        swim_state: Option<Life>,
     ) -> Verdict {
         let Some(sender) = &watch.sender else { return Verdict::Away };
         if !self.is_fresh(now, sender) {
@@ -96,7 +96,7 @@ impl Controller {
         if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
             return Verdict::Barred;
         }
-        if sender.heartbeat.is_leaving || matches!(life, Some(Life::Dead | Life::Left)) {
+        if sender.heartbeat.is_leaving || matches!(swim_state, Some(Life::Dead | Life::Left)) {
             return Verdict::Away;
         }
         let has_applied_registration = sender.heartbeat.applied.value() >= record.epoch.value();
@@ -104,9 +104,9 @@ impl Controller {
             return Verdict::Behind;
         }
         // The time since the last heartbeat does not count.
-        let steady = sender.received_at.saturating_since(sender.steady_since);
-        let remaining = self.hold(now, record, watch).saturating_sub(steady);
-        if remaining.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining) }
+        let steady_time = sender.received_at.saturating_since(sender.steady_since);
+        let remaining_hold = self.hold(now, record, watch).saturating_sub(steady_time);
+        if remaining_hold.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining_hold) }
     }
 
     fn verdict_on_unfenced(
@@ -115,24 +115,24 @@ impl Controller {
         record: &NodeRecord,
         watch: &Watch,
         is_member: bool,
-        life: Option<Life>,
+        swim_state: Option<Life>,
     ) -> Verdict {
-        let delay = self.settings.fence_delay;
+        let fence_delay = self.settings.fence_delay;
         let silence_max = self.settings.silence_max;
         let silence = self.silence(now, watch);
         let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
         let is_stopping = record.state == NodeState::ShuttingDown;
-        let has_left = life == Some(Life::Left);
+        let has_left = swim_state == Some(Life::Left);
         if is_stopping {
-            let is_gone = has_left || silence >= delay;
+            let is_gone = has_left || silence >= fence_delay;
             return if is_gone { Verdict::Fence(FenceReason::Left) } else { Verdict::Stopping };
         }
         if is_leaving || has_left {
             return Verdict::Relieve;
         }
-        let is_dead = life == Some(Life::Dead);
+        let is_dead = swim_state == Some(Life::Dead);
         // Gossip has no news of a removed member.
-        let timeout = if is_dead || !is_member { delay } else { silence_max };
+        let timeout = if is_dead || !is_member { fence_delay } else { silence_max };
         if silence >= timeout {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
@@ -154,11 +154,12 @@ impl Controller {
     /// Returns how long a fenced node must send heartbeats before it is unfenced.
     pub(super) fn hold(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
         let settings = &self.settings;
-        let flaps = watch.flaps_now(now, settings.calm);
-        if flaps == 0 && record.reason == FenceReason::New {
+        let flap_count = watch.flaps_now(now, settings.calm);
+        if flap_count == 0 && record.reason == FenceReason::New {
             return Duration::ZERO;
         }
-        Backoff::new(settings.unfence_hold, settings.unfence_hold_max).after_retries(flaps.saturating_sub(1))
+        Backoff::new(settings.unfence_hold, settings.unfence_hold_max)
+            .after_retries(flap_count.saturating_sub(1))
     }
 
     /// Explains the decision about a node.
@@ -170,8 +171,8 @@ impl Controller {
         metadata: &Metadata,
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Explanation {
-        let unwatched = Watch::default();
-        let watch = self.watches.get(&node).unwrap_or(&unwatched);
+        let empty_watch = Watch::default();
+        let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let record = metadata.node(node);
         let observed = observation(node);
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
@@ -213,14 +214,16 @@ impl Controller {
         }
         let record = metadata.node(node)?;
         let epoch = record.epoch;
-        let seen = record.changed;
+        let record_version = record.changed;
         match verdict {
-            Verdict::Fence(reason) => Some(Command::FenceNode { node, epoch, seen, reason: *reason }),
+            Verdict::Fence(reason) => {
+                Some(Command::FenceNode { node, epoch, seen: record_version, reason: *reason })
+            }
             Verdict::Unfence => {
                 let applied = watch.sender.as_ref()?.heartbeat.applied;
-                Some(Command::UnfenceNode { node, epoch, seen, applied })
+                Some(Command::UnfenceNode { node, epoch, seen: record_version, applied })
             }
-            Verdict::Relieve => Some(Command::BeginShutdown { node, epoch, seen }),
+            Verdict::Relieve => Some(Command::BeginShutdown { node, epoch, seen: record_version }),
             Verdict::Forget => Some(Command::DeregisterNode { node, epoch }),
             Verdict::Well
             | Verdict::Unknown

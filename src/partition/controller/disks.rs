@@ -73,7 +73,7 @@ pub(super) struct Disks {
     /// The nodes that were queried.
     nodes: SortedMap<NodeId, Disk>,
     /// The nodes that have responded since the last search.
-    alive: BTreeSet<NodeId>,
+    responsive_nodes: BTreeSet<NodeId>,
     /// The leader's log of each partition.
     sources: SortedMap<PartitionId, SourceLog>,
     /// The new replicas that are not in sync yet.
@@ -92,7 +92,7 @@ struct SourceLog {
 struct CopyBackoff {
     until: Instant,
     /// Version of the target's record. Any change of the record, such as a restart, ends the backoff.
-    changed: Option<LogIndex>,
+    record_version: Option<LogIndex>,
     retry: Retry,
 }
 
@@ -133,7 +133,7 @@ impl Disks {
         metadata: &Metadata,
     ) {
         let Some(disk) = self.nodes.get_mut(&node) else { return };
-        self.alive.insert(node);
+        self.responsive_nodes.insert(node);
         if (disk.valid_from..=now).contains(&report.sent_at) {
             let DiskReport { sent_at, capacity, pending_bytes, .. } = report;
             *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
@@ -151,14 +151,19 @@ impl Disks {
     }
 
     /// Tracks the copies of these partitions. A copy that no node reports on counts as advancing while its nodes are active.
-    pub(super) fn track(&mut self, now: Instant, moving: &[(PartitionId, &Partition)], metadata: &Metadata) {
-        let previous = core::mem::take(&mut self.copies);
-        for (id, partition) in moving {
+    pub(super) fn track(
+        &mut self,
+        now: Instant,
+        reassigning: &[(PartitionId, &Partition)],
+        metadata: &Metadata,
+    ) {
+        let previous_copies = core::mem::take(&mut self.copies);
+        for (id, partition) in reassigning {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
                 let has_source = partition.leader.is_some() && !self.is_damaged(*id);
                 let is_assumed_to_advance =
                     has_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
-                let progress = match previous.get(&(*id, node)) {
+                let progress = match previous_copies.get(&(*id, node)) {
                     Some(progress) if !is_assumed_to_advance => *progress,
                     Some(_) | None => CopyProgress { log: LogReport::default(), advanced_at: now },
                 };
@@ -168,7 +173,7 @@ impl Disks {
         self.backoffs.retain(|(_, target), backoff| {
             let is_retrying =
                 || backoff.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
-            let is_target_unchanged = backoff.changed == last_change(*target, metadata);
+            let is_target_unchanged = backoff.record_version == record_version(*target, metadata);
             is_target_unchanged && (now < backoff.until || is_retrying())
         });
     }
@@ -177,15 +182,16 @@ impl Disks {
     pub(super) fn queue_queries(
         &mut self,
         now: Instant,
-        waiting: &BTreeSet<PartitionId>,
+        waiting_partitions: &BTreeSet<PartitionId>,
         metadata: &Metadata,
-        interval: Duration,
+        heartbeat_interval: Duration,
     ) {
         if !self.is_connected {
             return;
         }
-        self.sources
-            .retain(|_, source| now < source.reported_at + interval.saturating_mul(EXPIRY_HEARTBEATS));
+        self.sources.retain(|_, source| {
+            now < source.reported_at + heartbeat_interval.saturating_mul(EXPIRY_HEARTBEATS)
+        });
         self.nodes.retain(|node, _| metadata.is_active(*node));
         let mut queries = SortedMap::new();
         for (node, _) in metadata.nodes().filter(|(node, _)| metadata.is_active(*node)) {
@@ -194,16 +200,16 @@ impl Disks {
         }
         for (id, node) in self.copies.keys() {
             if let Some(query) = queries.get_mut(node) {
-                query.incoming.push((*id, self.size(*id)));
+                query.incoming.push((*id, self.partition_bytes(*id)));
             }
         }
         let is_stale = |id: &&PartitionId| {
-            self.sources
-                .get(*id)
-                .is_none_or(|source| source.reported_at + interval.saturating_mul(REFRESH_HEARTBEATS) <= now)
+            self.sources.get(*id).is_none_or(|source| {
+                source.reported_at + heartbeat_interval.saturating_mul(REFRESH_HEARTBEATS) <= now
+            })
         };
-        let copied: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
-        for id in copied.into_iter().chain(waiting.iter().filter(is_stale)) {
+        let copying_partitions: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
+        for id in copying_partitions.into_iter().chain(waiting_partitions.iter().filter(is_stale)) {
             let leader = metadata.partition(*id).and_then(|partition| partition.leader);
             if let Some(query) = leader.and_then(|leader| queries.get_mut(&leader))
                 && query.led.len() < QUERIED_MAX
@@ -219,17 +225,17 @@ impl Disks {
         self.nodes.clear();
         self.sources.clear();
         self.copies.clear();
-        self.alive.clear();
+        self.responsive_nodes.clear();
     }
 
     /// Makes [`is_alive`](Disks::is_alive) wait for the next report of each node.
     pub(super) fn reset_liveness(&mut self) {
-        self.alive.clear();
+        self.responsive_nodes.clear();
     }
 
     /// Returns whether a node is known to run. One that has just crashed still counts as active and in sync.
     pub(super) fn is_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
-        self.alive.contains(&node) || self.expects_no_report(node, metadata)
+        self.responsive_nodes.contains(&node) || self.expects_no_report(node, metadata)
     }
 
     /// Returns whether the reports that a copy from `source` to `target` needs have arrived.
@@ -250,7 +256,7 @@ impl Disks {
         if self.is_damaged(id) {
             return Some(MoveObstacle::Damaged);
         }
-        if self.free_space(target).is_some_and(|free_space| free_space <= self.size(id)) {
+        if self.free_space(target).is_some_and(|free_space| free_space <= self.partition_bytes(id)) {
             return Some(MoveObstacle::NoRoom(target));
         }
         let backoff = self.backoffs.get(&(source, target))?;
@@ -259,7 +265,7 @@ impl Disks {
 
     /// Counts a partition against the free space of a node.
     pub(super) fn reserve(&mut self, id: PartitionId, target: NodeId) {
-        let size = self.size(id);
+        let size = self.partition_bytes(id);
         if let Some(disk) = self.nodes.get_mut(&target) {
             disk.pending_bytes = disk.pending_bytes.saturating_add(size);
         }
@@ -281,11 +287,14 @@ impl Disks {
     ///
     /// A target that is full gets a second attempt.
     pub(super) fn back_off(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
-        let is_first =
+        let is_first_failure =
             self.backoffs.get(&(source, target)).is_none_or(|backoff| backoff.retry == Retry::Allowed);
-        let retry = if is_first && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
-        self.backoffs
-            .insert((source, target), CopyBackoff { until, changed: last_change(target, metadata), retry });
+        let retry =
+            if is_first_failure && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
+        self.backoffs.insert(
+            (source, target),
+            CopyBackoff { until, record_version: record_version(target, metadata), retry },
+        );
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
@@ -298,7 +307,7 @@ impl Disks {
     }
 
     pub(super) fn progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
-        let size = self.size(id);
+        let size = self.partition_bytes(id);
         let mut copied_bytes = 0_u64;
         let mut total_bytes = 0_u64;
         for node in partition.adding() {
@@ -336,7 +345,7 @@ impl Disks {
         Some(free_bytes.saturating_sub(headroom).saturating_sub(disk.pending_bytes))
     }
 
-    fn size(&self, id: PartitionId) -> u64 {
+    fn partition_bytes(&self, id: PartitionId) -> u64 {
         self.sources.get(&id).map_or(0, |source| source.log.bytes)
     }
 
@@ -353,6 +362,6 @@ impl Disks {
     }
 }
 
-fn last_change(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
+fn record_version(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
     metadata.node(node).map(|record| record.changed)
 }

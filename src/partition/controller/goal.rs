@@ -18,7 +18,7 @@ pub(super) struct Goal {
     /// Nodes whose replicas will not catch up soon: they have been fenced for longer than a move waits, or are full.
     pub(super) stuck: BTreeSet<NodeId>,
     /// Whether the operator has disabled all automatic moves but evacuations.
-    pub(super) only_evacuates: bool,
+    pub(super) is_evacuation_only: bool,
 }
 
 /// A goal, with the metadata that it is compared with.
@@ -41,7 +41,7 @@ impl Goal {
 
 impl Comparison<'_> {
     /// Returns why the controller has to move a partition. A partition that is being reassigned is assessed by its target.
-    pub(super) fn difference(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
+    pub(super) fn move_reason(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         // Without a leader there is nothing to copy from.
         partition.leader?;
         if let Some(reason) = self.reason(id, partition.target()) {
@@ -71,7 +71,7 @@ impl Comparison<'_> {
             return Some(if is_draining { MoveReason::Draining(node) } else { MoveReason::NodeGone(node) });
         }
         let factor = usize::from(self.metadata.topic(id.topic)?.spec.replicas);
-        if self.goal.only_evacuates {
+        if self.goal.is_evacuation_only {
             None
         } else if replicas.len() < factor {
             Some(MoveReason::TooFewReplicas)

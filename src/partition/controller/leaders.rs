@@ -18,52 +18,55 @@ const PARTITIONS_AT_ONCE: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
 const FAILBACK_HEARTBEATS: u32 = 5;
 /// Maximum factor by which the failback delay grows for a node that is repeatedly unfit. It doubles each time.
-const WAIT_FACTOR_MAX: u32 = 64;
+const FAILBACK_FACTOR_MAX: u32 = 64;
 
 impl Controller {
     /// Records what the nodes report about their fitness to lead.
     pub(crate) fn set_speeds(&mut self, now: Instant, speed_of: &dyn Fn(NodeId) -> Speed) {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
-        for (node, Watch { speed, unfit: periods, .. }) in &mut self.watches {
+        for (node, Watch { speed, unfit: unfit_periods, .. }) in &mut self.watches {
             *speed = speed_of(*node);
-            if periods.ineligible_until + self.settings.calm <= now {
-                periods.count = 0;
+            if unfit_periods.ineligible_until + self.settings.calm <= now {
+                unfit_periods.count = 0;
             }
             if speed.takeover_delay_max.is_some() {
-                periods.since.get_or_insert(now);
+                unfit_periods.since.get_or_insert(now);
             } else {
-                periods.since = None;
+                unfit_periods.since = None;
             }
-            let is_sustained = periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
+            let is_sustained =
+                unfit_periods.since.is_some_and(|since| since + self.settings.fence_delay <= now);
             if is_sustained {
-                if !periods.is_sustained {
-                    periods.count = periods.count.saturating_add(1);
+                if !unfit_periods.is_sustained {
+                    unfit_periods.count = unfit_periods.count.saturating_add(1);
                 }
-                let backoff = Backoff::new(failback_delay, failback_delay.saturating_mul(WAIT_FACTOR_MAX));
-                periods.ineligible_until = now + backoff.after_retries(periods.count.saturating_sub(1));
+                let backoff =
+                    Backoff::new(failback_delay, failback_delay.saturating_mul(FAILBACK_FACTOR_MAX));
+                unfit_periods.ineligible_until =
+                    now + backoff.after_retries(unfit_periods.count.saturating_sub(1));
             }
-            periods.is_sustained = is_sustained;
+            unfit_periods.is_sustained = is_sustained;
         }
     }
 
     /// Records that all nodes but this one are fit to lead. The simulator calls it in place of their reports.
     #[cfg(feature = "knobs")]
     #[doc(hidden)]
-    pub fn set_unfit(&mut self, now: Instant, unfit: NodeId) {
+    pub fn set_unfit(&mut self, now: Instant, unfit_node: NodeId) {
         let delay = self.settings.silence_max;
-        let slow = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
-        self.set_speeds(now, &|node| if node == unfit { slow } else { Speed::default() });
+        let slow_speed = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
+        self.set_speeds(now, &|node| if node == unfit_node { slow_speed } else { Speed::default() });
     }
 
     /// Handles a change of a partition, which may have taken the leadership from its preferred leader.
     pub(super) fn on_leader_change(&mut self, partition: &Partition) {
-        if let Some(first) = partition.replicas.first()
-            && partition.leader != Some(*first)
-            && let Some(watch) = self.watches.get_mut(first)
+        if let Some(preferred_leader) = partition.replicas.first()
+            && partition.leader != Some(*preferred_leader)
+            && let Some(watch) = self.watches.get_mut(preferred_leader)
         {
             watch.leads_all_preferred = false;
             if let Some(rebalance) = &mut self.rebalance
-                && rebalance.node == *first
+                && rebalance.node == *preferred_leader
             {
                 rebalance.leads_all_preferred = false;
             }
@@ -80,13 +83,13 @@ impl Controller {
         for node in self.nodes_to_rebalance(now, metadata) {
             let mut rebalance = match self.rebalance {
                 Some(interrupted) if interrupted.node == node => interrupted,
-                Some(_) | None => LeaderRebalance { node, after: None, leads_all_preferred: true },
+                Some(_) | None => LeaderRebalance { node, last_examined: None, leads_all_preferred: true },
             };
             let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit.is_sustained);
             if is_unfit {
                 rebalance.leads_all_preferred = false;
             }
-            for id in metadata.partitions_after(node, rebalance.after) {
+            for id in metadata.partitions_after(node, rebalance.last_examined) {
                 if examined_count >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
                     || commands.len() >= ELECTIONS_AT_ONCE
                 {
@@ -94,7 +97,7 @@ impl Controller {
                     return commands;
                 }
                 examined_count += 1;
-                rebalance.after = Some(id);
+                rebalance.last_examined = Some(id);
                 let Some(partition) = metadata.partition(id) else { continue };
                 if let Some(command) = complete_reassignment(id, partition, metadata) {
                     rebalance.leads_all_preferred = false;
@@ -106,7 +109,7 @@ impl Controller {
                 let election = if is_unfit && is_leader {
                     self.successor(now, node, partition, metadata).map(Election::Designated)
                 } else if !is_unfit && !is_leader && is_preferred {
-                    let can_fail_back = may_return(node, partition) && !is_draining(node, metadata);
+                    let can_fail_back = may_fail_back(node, partition) && !is_draining(node, metadata);
                     can_fail_back.then_some(Election::Preferred)
                 } else {
                     continue;
@@ -187,8 +190,9 @@ fn may_take_over(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata)
 }
 
 /// Returns whether the preferred leader can take over.
-fn may_return(preferred: NodeId, partition: &Partition) -> bool {
+fn may_fail_back(preferred: NodeId, partition: &Partition) -> bool {
     // A designated leader may have records that a follower needs and the preferred one cannot read.
-    let is_needed = partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
-    partition.leader.is_some() && partition.in_sync.contains(&preferred) && !is_needed
+    let is_current_leader_needed =
+        partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
+    partition.leader.is_some() && partition.in_sync.contains(&preferred) && !is_current_leader_needed
 }

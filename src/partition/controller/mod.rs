@@ -265,7 +265,7 @@ struct PendingCommand {
 struct LeaderRebalance {
     node: NodeId,
     /// Last partition that was examined.
-    after: Option<PartitionId>,
+    last_examined: Option<PartitionId>,
     /// Whether the node leads all partitions up to `after` that it is preferred for.
     leads_all_preferred: bool,
 }
@@ -286,10 +286,10 @@ pub struct Controller {
     /// Time at which this node became leader or resumed after a pause. Earlier silence of a node does not count.
     since: Instant,
     /// Time of the last review.
-    reviewed: Instant,
+    reviewed_at: Instant,
     watches: SortedMap<NodeId, Watch>,
     /// Commands in progress.
-    in_progress: SortedMap<Subject, PendingCommand>,
+    pending_commands: SortedMap<Subject, PendingCommand>,
     /// Times of recent fencings of nodes that seemed gone.
     recent_fencings: VecDeque<Instant>,
     /// Whether the circuit breaker is open.
@@ -307,9 +307,9 @@ impl Controller {
         Controller {
             settings,
             since: now,
-            reviewed: now,
+            reviewed_at: now,
             watches: SortedMap::new(),
-            in_progress: SortedMap::new(),
+            pending_commands: SortedMap::new(),
             recent_fencings: VecDeque::new(),
             is_braking: false,
             rebalance: None,
@@ -346,14 +346,14 @@ impl Controller {
             Err(refusal) => {
                 // The rejection of an operator's command says nothing about the targets of a plan.
                 let is_own_command =
-                    subject(command).is_some_and(|subject| self.in_progress.contains_key(&subject));
+                    subject(command).is_some_and(|subject| self.pending_commands.contains_key(&subject));
                 if is_own_command {
                     self.moves.record_refusal(command, refusal);
                 }
             }
             Ok(_) => {
                 if let Some(subject) = subject(command) {
-                    self.in_progress.remove(&subject);
+                    self.pending_commands.remove(&subject);
                 }
             }
         }
@@ -402,9 +402,10 @@ impl Controller {
     }
 
     /// Records that the log contains all commands of the last review up to this index.
-    pub(crate) fn record_appended(&mut self, last: LogIndex) {
-        for command in self.in_progress.values_mut().filter(|command| command.last_index == NOT_APPENDED) {
-            command.last_index = last;
+    pub(crate) fn record_appended(&mut self, last_index: LogIndex) {
+        for command in self.pending_commands.values_mut().filter(|command| command.last_index == NOT_APPENDED)
+        {
+            command.last_index = last_index;
         }
     }
 
@@ -413,7 +414,7 @@ impl Controller {
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
     pub(crate) fn postpone_retries(&mut self, now: Instant, applied: LogIndex) {
         let next_review = now + self.interval();
-        for command in self.in_progress.values_mut().filter(|command| command.last_index > applied) {
+        for command in self.pending_commands.values_mut().filter(|command| command.last_index > applied) {
             command.retry_at = command.retry_at.max(next_review);
         }
     }
@@ -433,14 +434,14 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Review {
         // After a pause of this process, the silence of the other nodes means nothing.
-        let was_paused = now.saturating_since(self.reviewed)
+        let was_paused = now.saturating_since(self.reviewed_at)
             > self.settings.beat_interval.saturating_mul(PAUSE_HEARTBEATS);
         if was_paused {
             self.since = now;
         }
-        self.reviewed = now;
-        self.in_progress.retain(|_, command| command.retry_at > now);
-        self.watch_states(now, metadata);
+        self.reviewed_at = now;
+        self.pending_commands.retain(|_, command| command.retry_at > now);
+        self.update_watches(now, metadata);
         let mut commands = self.reconcile_nodes(now, metadata, observation);
         commands.extend(self.move_leaders(now, metadata));
         self.reconcile_partitions(now, metadata, observation);
@@ -452,7 +453,7 @@ impl Controller {
     }
 
     /// Records since when each node has been in its current state.
-    fn watch_states(&mut self, now: Instant, metadata: &Metadata) {
+    fn update_watches(&mut self, now: Instant, metadata: &Metadata) {
         for (node, record) in metadata.nodes() {
             self.watches.entry(node).or_default().update_state(now, record);
         }
@@ -472,14 +473,14 @@ impl Controller {
             .collect();
         let suspects: Vec<NodeId> =
             verdicts.iter().filter(|(_, verdict)| verdict.seems_failed()).map(|(node, _)| *node).collect();
-        let mut allowed = self.fence_limit(now, metadata, &suspects);
+        let mut remaining_fencings = self.update_circuit_breaker(now, metadata, &suspects);
         let mut commands = Vec::new();
         for (node, verdict) in &verdicts {
             if verdict.seems_failed() {
-                if allowed == 0 {
+                if remaining_fencings == 0 {
                     continue;
                 }
-                allowed -= 1;
+                remaining_fencings -= 1;
             }
             commands.extend(self.command_for(*node, verdict, metadata));
         }
@@ -491,22 +492,25 @@ impl Controller {
     /// If there are many, it is one per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
     /// later.
-    fn fence_limit(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
+    fn update_circuit_breaker(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
         let window = self.settings.silence_max;
-        while self.recent_fencings.front().is_some_and(|at| now.saturating_since(*at) > window) {
+        while self.recent_fencings.front().is_some_and(|fenced_at| now.saturating_since(*fenced_at) > window)
+        {
             self.recent_fencings.pop_front();
         }
-        let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-        let recently_active_count = active + self.recent_fencings.len();
+        let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
+        let recently_active_count = active_count + self.recent_fencings.len();
         let failed_count = suspects.len() + self.recent_fencings.len();
         let failed_count_max = (recently_active_count * FAILED_TENTHS_MAX / 10).max(1);
         self.is_braking = failed_count > failed_count_max;
         if !self.is_braking {
             return suspects.len();
         }
-        let is_in_progress = suspects.iter().any(|node| self.in_progress.contains_key(&Subject::Node(*node)));
-        let last = self.recent_fencings.back();
-        let has_waited = last.is_none_or(|at| now.saturating_since(*at) >= self.settings.beat_interval);
+        let is_in_progress =
+            suspects.iter().any(|node| self.pending_commands.contains_key(&Subject::Node(*node)));
+        let last_fencing = self.recent_fencings.back();
+        let has_waited = last_fencing
+            .is_none_or(|fenced_at| now.saturating_since(*fenced_at) >= self.settings.beat_interval);
         let may_fence_one = has_waited && !is_in_progress;
         usize::from(may_fence_one)
     }
@@ -514,11 +518,11 @@ impl Controller {
     /// Records a command as in progress. Returns false if there is one for the same subject already.
     fn track_command(&mut self, now: Instant, command: &Command) -> bool {
         let Some(subject) = subject(command) else { return true };
-        if self.in_progress.contains_key(&subject) {
+        if self.pending_commands.contains_key(&subject) {
             return false;
         }
         let retry_at = now + self.settings.beat_interval.saturating_mul(RETRY_AFTER_HEARTBEATS);
-        self.in_progress.insert(subject, PendingCommand { retry_at, last_index: NOT_APPENDED });
+        self.pending_commands.insert(subject, PendingCommand { retry_at, last_index: NOT_APPENDED });
         true
     }
 }

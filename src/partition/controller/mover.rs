@@ -33,49 +33,49 @@ const LISTED_MAX: usize = 100;
 impl Controller {
     pub(super) fn move_replicas(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
         self.moves.follow_plan(metadata);
-        if now < self.moves.next_check {
+        if now < self.moves.next_check_at {
             return Vec::new();
         }
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
-        let moving: Vec<_> = metadata.moving().take(QUERIED_MAX).collect();
-        self.disks.track(now, &moving, metadata);
-        if plan.is_none() && moving.is_empty() && self.moves.repairs.is_empty() {
+        let reassigning: Vec<_> = metadata.moving().take(QUERIED_MAX).collect();
+        self.disks.track(now, &reassigning, metadata);
+        if plan.is_none() && reassigning.is_empty() && self.moves.repairs.is_empty() {
             self.disks.clear_reports();
             return Vec::new();
         }
         // The cost of this grows with the number of changes, so once per heartbeat interval is enough.
-        self.moves.next_check = now + self.settings.beat_interval;
+        self.moves.next_check_at = now + self.settings.beat_interval;
         if let Some(plan) = plan
             && plan.is_cancelled
         {
             return self.revert(now, plan, metadata);
         }
-        let mut commands = self.cancel_failed(now, &moving, metadata);
+        let mut commands = self.cancel_failed(now, &reassigning, metadata);
         self.drop_needless_repairs(metadata);
         let mut statuses = self.plan_statuses(plan, metadata);
         if let Some(plan) = plan {
             commands.extend(self.advance_plan(now, plan, &statuses));
         }
-        let mut repaired = BTreeSet::new();
+        let mut ready_repairs = BTreeSet::new();
         for (id, change) in &self.moves.repairs {
             let repair_status = status(change, metadata, &self.disks);
             if matches!(repair_status, Status::Ready(_)) {
-                repaired.insert(*id);
+                ready_repairs.insert(*id);
             }
             let overrides_plan = matches!(repair_status, Status::Ready(_) | Status::AwaitingReports);
             if overrides_plan || !statuses.contains_key(id) {
                 statuses.insert(*id, repair_status);
             }
         }
-        let waiting: BTreeSet<PartitionId> = statuses.keys().copied().collect();
-        for steps::Start { partition, target } in self.select_starts(now, statuses, &moving, metadata) {
-            let Some(record) = metadata.partition(partition) else { continue };
-            if repaired.contains(&partition) {
+        let waiting_partitions: BTreeSet<PartitionId> = statuses.keys().copied().collect();
+        for steps::Start { partition, target } in self.select_starts(now, statuses, &reassigning, metadata) {
+            let Some(partition_state) = metadata.partition(partition) else { continue };
+            if ready_repairs.contains(&partition) {
                 self.moves.exclude_from_plan(partition);
             }
-            commands.push(Command::StartReassignment { partition, epoch: record.epoch, target });
+            commands.push(Command::StartReassignment { partition, epoch: partition_state.epoch, target });
         }
-        self.disks.queue_queries(now, &waiting, metadata, self.settings.beat_interval);
+        self.disks.queue_queries(now, &waiting_partitions, metadata, self.settings.beat_interval);
         commands
     }
 
@@ -83,11 +83,11 @@ impl Controller {
     fn cancel_failed(
         &mut self,
         now: Instant,
-        moving: &[(PartitionId, &Partition)],
+        reassigning: &[(PartitionId, &Partition)],
         metadata: &Metadata,
     ) -> Vec<Command> {
         let mut commands = Vec::new();
-        for (id, partition) in moving {
+        for (id, partition) in reassigning {
             let is_damaged = self.disks.is_damaged(*id);
             let mut timeout = self.settings.plan_patience;
             if is_damaged {
@@ -123,7 +123,7 @@ impl Controller {
             let replicas_min = change.from.len().min(usize::from(topic.spec.replicas));
             let keeps_enough_replicas =
                 change.to.len() >= replicas_min.max(usize::from(topic.spec.min_in_sync));
-            comparison.difference(*id, partition).is_some() && keeps_enough_replicas
+            comparison.move_reason(*id, partition).is_some() && keeps_enough_replicas
         });
     }
 
@@ -133,8 +133,8 @@ impl Controller {
         plan: Option<&ActivePlan>,
         metadata: &Metadata,
     ) -> SortedMap<PartitionId, Status> {
-        let wanted = self.unskipped_changes(plan, metadata);
-        let statuses = wanted.map(|change| (change.partition, status(change, metadata, &self.disks)));
+        let changes = self.unskipped_changes(plan, metadata);
+        let statuses = changes.map(|change| (change.partition, status(change, metadata, &self.disks)));
         statuses.filter(|(_, status)| *status != Status::Finished).collect()
     }
 
@@ -156,19 +156,19 @@ impl Controller {
         &mut self,
         now: Instant,
         plan: &ActivePlan,
-        remaining: &SortedMap<PartitionId, Status>,
+        remaining_statuses: &SortedMap<PartitionId, Status>,
     ) -> Option<Command> {
-        if remaining.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
+        if remaining_statuses.values().any(|status| matches!(status, Status::UnderWay | Status::Ready(_))) {
             self.moves.blocked_since = None;
             return None;
         }
-        let is_skipped = |status: &Status| {
+        let is_skippable = |status: &Status| {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
         let blocked_since = *self.moves.blocked_since.get_or_insert(now);
         let waiting_since = self.since.max(blocked_since);
         let has_waited = waiting_since + self.settings.plan_patience <= self.moves.current_at(now);
-        if remaining.values().all(is_skipped) || has_waited {
+        if remaining_statuses.values().all(is_skippable) || has_waited {
             return self.moves.finish_part(now, plan);
         }
         None
@@ -179,15 +179,15 @@ impl Controller {
         &mut self,
         now: Instant,
         statuses: SortedMap<PartitionId, Status>,
-        moving: &[(PartitionId, &Partition)],
+        reassigning: &[(PartitionId, &Partition)],
         metadata: &Metadata,
     ) -> Vec<steps::Start> {
-        let copying = moving
+        let unblocked_reassignments = reassigning
             .iter()
             .filter(|(_, partition)| reassignment_obstacle(partition, metadata, &self.disks).is_none());
         // The target of each step, or `None` for a reassignment in progress, which only counts against the limits.
         let mut targets: SortedMap<PartitionId, Option<Vec<NodeId>>> =
-            copying.map(|(id, _)| (*id, None)).collect();
+            unblocked_reassignments.map(|(id, _)| (*id, None)).collect();
         for (id, status) in statuses {
             if let Status::Ready(target) = status {
                 targets.insert(id, Some(target));
@@ -200,18 +200,18 @@ impl Controller {
                 candidate_steps.push(Step { partition, state: state.now(), target });
             }
         }
-        let mut admitted = 0;
-        let schedule = steps::select(candidate_steps, self.settings.limits, &mut |id, added| {
+        let mut admitted_count = 0;
+        let schedule = steps::select(candidate_steps, self.settings.limits, &mut |id, new_replicas| {
             let Some(leader) = metadata.partition(id).and_then(|partition| partition.leader) else {
                 return false;
             };
-            if admitted == REASSIGNMENTS_AT_ONCE
-                || added.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
+            if admitted_count == REASSIGNMENTS_AT_ONCE
+                || new_replicas.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
             {
                 return false;
             }
-            admitted += 1;
-            for node in added {
+            admitted_count += 1;
+            for node in new_replicas {
                 self.disks.begin_copy(now, id, leader, *node);
             }
             true
@@ -229,10 +229,10 @@ impl Controller {
         }
         let Some(finish) = self.moves.finish_part(now, plan) else { return Vec::new() };
         let has_pending_partition_command =
-            self.in_progress.keys().any(|subject| matches!(subject, Subject::Partition(_)));
+            self.pending_commands.keys().any(|subject| matches!(subject, Subject::Partition(_)));
         if has_pending_partition_command {
             // A reassignment that was proposed before may still be committed. Start again, so that it is canceled, too.
-            self.moves.finished_changes = 0;
+            self.moves.finished_change_count = 0;
             return Vec::new();
         }
         vec![finish]
@@ -246,24 +246,25 @@ impl Controller {
             Move { partition, from: from.to_vec(), to: to.to_vec(), reason, progress }
         };
         let mut moves = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut listed_partitions = BTreeSet::new();
         for (id, partition) in metadata.moving().take(QUERIED_MAX) {
             let Some(reassignment) = &partition.reassignment else { continue };
             let progress = match reassignment_obstacle(partition, metadata, &self.disks) {
                 Some(obstacle) => MoveProgress::Blocked(obstacle),
                 None => self.disks.progress(id, partition),
             };
-            seen.insert(id);
+            listed_partitions.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));
         }
-        let planned = self.unskipped_changes(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
-        for change in self.moves.repairs.values().chain(planned) {
+        let planned_changes =
+            self.unskipped_changes(metadata.plan().filter(|plan| !plan.is_cancelled), metadata);
+        for change in self.moves.repairs.values().chain(planned_changes) {
             let progress = match status(change, metadata, &self.disks) {
                 Status::Finished | Status::UnderWay => continue,
                 Status::AwaitingReports | Status::Ready(_) => MoveProgress::Waiting,
                 Status::Blocked(obstacle) => MoveProgress::Blocked(obstacle),
             };
-            if seen.insert(change.partition) {
+            if listed_partitions.insert(change.partition) {
                 moves.push(describe(change.partition, &change.from, &change.to, progress));
             }
         }
@@ -284,14 +285,15 @@ fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
 }
 
 /// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
-fn exclude_command(id: PartitionId, failed: NodeId, metadata: &Metadata) -> Option<Command> {
+fn exclude_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
     let mut target = partition.replicas.clone();
-    target.retain(|node| *node != failed && stays(node));
-    let are_active = partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
-    let is_enough = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
-    if !are_active || !is_enough || !partition.keeps_everything(&target) {
+    target.retain(|node| *node != failed_node && stays(node));
+    let are_new_replicas_active =
+        partition.adding().all(|node| !target.contains(&node) || metadata.is_active(node));
+    let meets_min_in_sync = target.len() >= usize::from(metadata.topic(id.topic)?.spec.min_in_sync);
+    if !are_new_replicas_active || !meets_min_in_sync || !partition.keeps_everything(&target) {
         return None;
     }
     let start = Command::StartReassignment { partition: id, epoch: partition.epoch, target };

@@ -39,11 +39,11 @@ pub(super) struct Moves {
     /// How far the metadata lags behind the log, if it does.
     lag: Option<Lag>,
     /// Time at which the mover runs next.
-    pub(super) next_check: Instant,
+    pub(super) next_check_at: Instant,
     /// The plan to which the remaining fields refer.
     plan: Option<FollowedPlan>,
     /// Number of its changes that are finished.
-    pub(super) finished_changes: usize,
+    pub(super) finished_change_count: usize,
     /// Time since which all that is left of the current part is blocked.
     pub(super) blocked_since: Option<Instant>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
@@ -57,7 +57,7 @@ pub(super) struct Moves {
 pub(super) struct ForeignPlan {
     pub(super) id: PlanId,
     /// Number of its changes.
-    pub(super) length: usize,
+    pub(super) change_count: usize,
     /// Time since which it has had that many.
     pub(super) since: Instant,
 }
@@ -74,8 +74,8 @@ struct Lag {
     /// The metadata has all that was committed at this time.
     current_at: Instant,
     /// Becomes `current_at` once `next_commit` is applied.
-    next_at: Instant,
-    /// Commit index at `next_at`.
+    next_current_at: Instant,
+    /// Commit index at `next_current_at`.
     next_commit: LogIndex,
 }
 
@@ -93,8 +93,10 @@ impl Moves {
         self.lag = match self.lag {
             _ if commit <= applied => None,
             Some(lag) if applied < lag.next_commit => Some(lag),
-            Some(lag) => Some(Lag { current_at: lag.next_at, next_at: now, next_commit: commit }),
-            None => Some(Lag { current_at: now, next_at: now, next_commit: commit }),
+            Some(lag) => {
+                Some(Lag { current_at: lag.next_current_at, next_current_at: now, next_commit: commit })
+            }
+            None => Some(Lag { current_at: now, next_current_at: now, next_commit: commit }),
         };
     }
 
@@ -119,7 +121,7 @@ impl Moves {
         let plan = metadata.plan().map(|plan| FollowedPlan { id: plan.id, is_cancelled: plan.is_cancelled });
         if self.plan != plan {
             self.plan = plan;
-            self.finished_changes = 0;
+            self.finished_change_count = 0;
             self.blocked_since = None;
             self.refused.clear();
             self.abandoned.clear();
@@ -130,7 +132,7 @@ impl Moves {
 
     /// Returns the changes of a plan that are to be processed now.
     pub(super) fn current_part<'a>(&self, plan: &'a ActivePlan) -> &'a [Change] {
-        let remaining_changes = &plan.changes[self.finished_changes.min(plan.changes.len())..];
+        let remaining_changes = &plan.changes[self.finished_change_count.min(plan.changes.len())..];
         let part_length = remaining_changes.len().min(Knob::PartitionsPerStep.or(CHANGES_PER_PART));
         &remaining_changes[..part_length]
     }
@@ -138,10 +140,10 @@ impl Moves {
     /// Finishes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan
     /// ends.
     pub(super) fn finish_part(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
-        self.finished_changes += self.current_part(plan).len();
+        self.finished_change_count += self.current_part(plan).len();
         self.blocked_since = None;
-        if self.finished_changes < plan.changes.len() {
-            self.next_check = now;
+        if self.finished_change_count < plan.changes.len() {
+            self.next_check_at = now;
             return None;
         }
         Some(Command::FinishPlan { plan: plan.id })

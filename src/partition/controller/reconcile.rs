@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::goal::Goal;
 use super::progress::Draft;
-use super::search::{Repairs, Search, SearchState, find};
+use super::search::{Repairs, Search, SearchState, find_repairs};
 use super::{Controller, NodeObservation};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
@@ -56,7 +56,7 @@ impl Controller {
         let is_current = self.moves.search == SearchState::Running;
         self.moves.search = SearchState::Idle;
         if is_current {
-            self.adopt(repairs);
+            self.adopt_repairs(repairs);
         }
     }
 
@@ -94,11 +94,11 @@ impl Controller {
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) {
         let goal = self.goal(now, metadata, observation);
-        let has_changed = goal.evacuating != self.moves.goal.evacuating;
-        if has_changed || metadata.last_plan() != self.moves.last_plan {
+        let have_evacuations_changed = goal.evacuating != self.moves.goal.evacuating;
+        if have_evacuations_changed || metadata.last_plan() != self.moves.last_plan {
             self.moves.discard_repairs(now);
         }
-        if has_changed && metadata.plan().is_none() {
+        if have_evacuations_changed && metadata.plan().is_none() {
             self.moves.draft = None;
         }
         self.moves.goal = goal;
@@ -109,14 +109,18 @@ impl Controller {
         if is_plan_changing || !is_idle || now < self.moves.next_search_at {
             return;
         }
-        let needs_search = self.finds_difference(metadata);
+        let needs_search = self.scan_for_needed_move(metadata);
         if !needs_search {
             return;
         }
         self.moves.next_search_at =
             now + self.settings.beat_interval.saturating_mul(SEARCH_INTERVAL_HEARTBEATS);
         if self.moves.search == SearchState::Inline {
-            self.adopt(find(&self.moves.goal.compare(metadata), &self.disks, &self.moves.skipped()));
+            self.adopt_repairs(find_repairs(
+                &self.moves.goal.compare(metadata),
+                &self.disks,
+                &self.moves.skipped(),
+            ));
         } else {
             self.moves.search = SearchState::Requested;
         }
@@ -140,12 +144,12 @@ impl Controller {
                 .filter(|node| self.should_evacuate(now, *node, metadata, observation))
                 .collect(),
             stuck: nodes().filter(|node| is_absent(node) || self.disks.is_full(*node)).collect(),
-            only_evacuates: self.settings.replace_after.is_zero(),
+            is_evacuation_only: self.settings.replace_after.is_zero(),
         }
     }
 
     /// Returns whether a search is needed. Each call compares the next partitions, and resumes at one that needed a move.
-    fn finds_difference(&mut self, metadata: &Metadata) -> bool {
+    fn scan_for_needed_move(&mut self, metadata: &Metadata) -> bool {
         let goal = &self.moves.goal;
         if !self.moves.repairs.is_empty()
             || goal.evacuating.iter().any(|node| metadata.replica_count(*node) > 0)
@@ -154,19 +158,19 @@ impl Controller {
         }
         let comparison = goal.compare(metadata);
         let first_partition = || metadata.all_partitions().next().map(|(id, _)| id);
-        let first = self.moves.next_to_compare.take().or_else(first_partition);
-        let Some(first) = first else { return false };
-        for (compared, (id, partition)) in metadata.partitions_from(first).enumerate() {
-            let differs = comparison.difference(id, partition).is_some();
-            if differs || compared == COMPARED_MAX {
+        let start_partition = self.moves.next_to_compare.take().or_else(first_partition);
+        let Some(start_partition) = start_partition else { return false };
+        for (compared_count, (id, partition)) in metadata.partitions_from(start_partition).enumerate() {
+            let needs_move = comparison.move_reason(id, partition).is_some();
+            if needs_move || compared_count == COMPARED_MAX {
                 self.moves.next_to_compare = Some(id);
-                return differs;
+                return needs_move;
             }
         }
         false
     }
 
-    fn adopt(&mut self, repairs: Repairs) {
+    fn adopt_repairs(&mut self, repairs: Repairs) {
         let Repairs { changes, is_plan } = repairs;
         self.moves.repairs.clear();
         self.disks.reset_liveness();

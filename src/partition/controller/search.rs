@@ -59,20 +59,24 @@ pub(crate) struct Repairs {
 impl Search {
     pub(crate) fn run(self) -> Repairs {
         let metadata = self.metadata.into();
-        find(&self.goal.compare(&metadata), &self.disks, &self.skipped)
+        find_repairs(&self.goal.compare(&metadata), &self.disks, &self.skipped)
     }
 }
 
 /// Finds the repairs. A partition for which no node has room gets a change all the same, which waits until one has.
-pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSet<PartitionId>) -> Repairs {
+pub(super) fn find_repairs(
+    comparison: &Comparison<'_>,
+    disks: &Disks,
+    skipped: &BTreeSet<PartitionId>,
+) -> Repairs {
     let Comparison { goal, metadata, .. } = *comparison;
     let (nodes, mut placements) = planner_input(comparison, &planned_targets(comparison, disks, skipped));
-    let mut reserved = disks.clone();
+    let mut projected_disks = disks.clone();
     let mut changes = solve(&nodes, &placements, metadata, &mut |id, node| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
-        let fits = leader.is_some_and(|leader| reserved.obstacle(id, leader, node).is_none());
+        let fits = leader.is_some_and(|leader| projected_disks.obstacle(id, leader, node).is_none());
         if fits {
-            reserved.reserve(id, node);
+            projected_disks.reserve(id, node);
         }
         fits
     });
@@ -92,10 +96,10 @@ pub(super) fn find(comparison: &Comparison<'_>, disks: &Disks, skipped: &BTreeSe
     // The partitions that are left fit nowhere. They are planned regardless of free space.
     let admit_all = &mut |_, _| true;
     changes.extend(solve(&nodes, &placements, metadata, admit_all));
-    let in_sync =
+    let isr_size =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
     // Changes that can start come first, and among them the partitions with the smallest ISR.
-    changes.sort_by_cached_key(|change| (is_blocked(change), in_sync(change)));
+    changes.sort_by_cached_key(|change| (is_blocked(change), isr_size(change)));
     changes.truncate(PENDING_MAX);
     Repairs { changes, is_plan: false }
 }
@@ -131,7 +135,7 @@ fn planner_input(
         planning::placements(metadata).into_iter().zip(metadata.all_partitions())
     {
         let planned_target = planned_targets.get(&id).copied();
-        let move_reason = comparison.difference(id, partition);
+        let move_reason = comparison.move_reason(id, partition);
         if planned_target.is_none()
             && let Some(move_reason) = move_reason
         {

@@ -61,11 +61,11 @@ pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Sta
         ChangeProgress::Next(target) => {
             let is_reordering = target.len() == partition.replicas.len()
                 && target.iter().all(|node| partition.replicas.contains(node));
-            let lags =
+            let is_lagging_replica =
                 |node: &&NodeId| partition.replicas.contains(node) && !partition.in_sync.contains(node);
             if partition.leader.is_none() {
                 Status::Blocked(MoveObstacle::NoLeader)
-            } else if !is_reordering && let Some(node) = target.iter().find(lags) {
+            } else if !is_reordering && let Some(node) = target.iter().find(is_lagging_replica) {
                 Status::Blocked(MoveObstacle::OutOfSync(*node))
             } else {
                 status_of_start(change.partition, partition, target, metadata, disks)
@@ -83,8 +83,8 @@ pub(super) fn reassignment_obstacle(
     if partition.leader.is_none() {
         return Some(MoveObstacle::NoLeader);
     }
-    let mut lagging = partition.target().iter().filter(|node| !partition.in_sync.contains(node));
-    lagging.find_map(|node| unavailability(*node, metadata, disks))
+    let mut lagging_replicas = partition.target().iter().filter(|node| !partition.in_sync.contains(node));
+    lagging_replicas.find_map(|node| unavailability(*node, metadata, disks))
 }
 
 fn unavailability(node: NodeId, metadata: &Metadata, disks: &Disks) -> Option<MoveObstacle> {
@@ -103,14 +103,14 @@ fn status_of_start(
     disks: &Disks,
 ) -> Status {
     let Some(leader) = partition.leader else { return Status::Blocked(MoveObstacle::NoLeader) };
-    let added = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
+    let new_replicas = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
     let obstacle = |node| unavailability(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
     let is_shrinking = target.len() < partition.in_sync.len();
-    if let Some(obstacle) = added().find_map(obstacle) {
+    if let Some(obstacle) = new_replicas().find_map(obstacle) {
         Status::Blocked(obstacle)
     } else if is_shrinking && !target.iter().all(|node| disks.is_alive(*node, metadata)) {
         Status::AwaitingReports
-    } else if added().all(|node| disks.has_reports(id, leader, node, metadata)) {
+    } else if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
         Status::Ready(target)
     } else {
         Status::AwaitingReports
@@ -131,12 +131,12 @@ fn redirected_target(
     if reassignment.target != change.from || reassignment_obstacle(partition, metadata, disks).is_none() {
         return None;
     }
-    let others = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
-    if others().any(|node| unavailability(node, metadata, disks).is_some()) {
+    let out_of_sync_targets = || change.to.iter().copied().filter(|node| !partition.in_sync.contains(node));
+    if out_of_sync_targets().any(|node| unavailability(node, metadata, disks).is_some()) {
         return None;
     }
     let mut target = partition.in_sync.clone();
-    target.extend(others().take(change.to.len().saturating_sub(target.len())));
+    target.extend(out_of_sync_targets().take(change.to.len().saturating_sub(target.len())));
     let start = Command::StartReassignment {
         partition: change.partition,
         epoch: partition.epoch,
@@ -155,8 +155,8 @@ pub fn schedule(
     limits: steps::Limits,
     is_refused: impl Fn(PartitionId) -> bool,
 ) -> steps::Schedule {
-    let wanted = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
+    let partition_ids = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
     let states: SortedMap<_, _> =
-        wanted.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
+        partition_ids.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
     steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::now), limits)
 }

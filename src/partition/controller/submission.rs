@@ -28,7 +28,7 @@ impl Controller {
                     return None;
                 }
                 let first_part = PlanPart::First { last: metadata.last_plan() };
-                Some(submission(first_part, &draft.changes))
+                Some(submit_command(first_part, &draft.changes))
             }
         }
     }
@@ -38,37 +38,37 @@ impl Controller {
     /// If its changes match those that this controller has planned, it submits the next part. Otherwise the plan has
     /// another author. It is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
     fn continue_submission(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
-        let submitted = plan.changes.len();
+        let submitted_count = plan.changes.len();
         if let Some(draft) = &mut self.moves.draft
-            && draft.changes.len() > submitted
-            && is_last_part(&plan.changes, &draft.changes[..submitted])
+            && draft.changes.len() > submitted_count
+            && last_part_matches(&plan.changes, &draft.changes[..submitted_count])
         {
             draft.has_begun = true;
-            let further = PlanPart::Further { plan: plan.id, from: saturating_u32(submitted) };
-            return Some(submission(further, &draft.changes[submitted..]));
+            let next_part = PlanPart::Further { plan: plan.id, from: saturating_u32(submitted_count) };
+            return Some(submit_command(next_part, &draft.changes[submitted_count..]));
         }
         self.moves.draft = None;
-        let current = ForeignPlan { id: plan.id, length: submitted, since: now };
-        let known = self.moves.foreign_plan.get_or_insert(current);
-        if known.id != current.id || known.length != current.length {
-            *known = current;
+        let observed_plan = ForeignPlan { id: plan.id, change_count: submitted_count, since: now };
+        let tracked_plan = self.moves.foreign_plan.get_or_insert(observed_plan);
+        if tracked_plan.id != observed_plan.id || tracked_plan.change_count != observed_plan.change_count {
+            *tracked_plan = observed_plan;
             return None;
         }
-        let is_abandoned = now.saturating_since(known.since) >= self.settings.plan_patience;
+        let is_abandoned = now.saturating_since(tracked_plan.since) >= self.settings.plan_patience;
         is_abandoned.then_some(Command::CancelPlan { plan: plan.id })
     }
 }
 
 /// Returns the command that submits as many of the remaining changes as fit into one part.
-fn submission(part: PlanPart, remaining: &[Change]) -> Command {
-    let length = Knob::PlanPart.or(PLAN_PART);
-    let changes = remaining.iter().take(length).cloned().collect();
-    Command::SubmitPlan { part, changes, is_last: remaining.len() <= length }
+fn submit_command(part: PlanPart, remaining_changes: &[Change]) -> Command {
+    let part_length_max = Knob::PlanPart.or(PLAN_PART);
+    let changes = remaining_changes.iter().take(part_length_max).cloned().collect();
+    Command::SubmitPlan { part, changes, is_last: remaining_changes.len() <= part_length_max }
 }
 
 /// Checks that the last submitted part of a plan equals the same part of `changes`. The earlier parts were checked when
 /// they were the last.
-fn is_last_part(plan: &[Change], changes: &[Change]) -> bool {
-    let before = plan.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
-    changes[before..] == plan[before..]
+fn last_part_matches(submitted_changes: &[Change], changes: &[Change]) -> bool {
+    let last_part_start = submitted_changes.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
+    changes[last_part_start..] == submitted_changes[last_part_start..]
 }

@@ -69,10 +69,10 @@ pub(super) struct Watch {
     pub sender: Option<HeartbeatSender>,
     /// Another process that sends heartbeats with the same ID: a later one, or one with another disk.
     pub claimant: Option<HeartbeatSender>,
-    /// Number of recent fencings, as of `last_fence`.
+    /// Number of recent fencings, as of `last_fenced_at`.
     pub flaps: u32,
     /// Time of the last fencing.
-    pub last_fence: Option<Instant>,
+    pub last_fenced_at: Option<Instant>,
     /// Whether the node leads all partitions that it is preferred for.
     pub leads_all_preferred: bool,
     pub speed: Speed,
@@ -82,13 +82,13 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Handles a heartbeat. If the last one is older than `gap`, a new steady period begins.
+    /// Handles a heartbeat. If the last one is older than `steady_gap_max`, a new steady period begins.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Instant,
         heartbeat: Heartbeat,
         record: Option<&NodeRecord>,
-        gap: Duration,
+        steady_gap_max: Duration,
     ) {
         if let Some(record) = record {
             self.reclassify_senders(record);
@@ -103,7 +103,8 @@ impl Watch {
         let slot = if registered == Some(process) { &mut self.sender } else { &mut self.claimant };
         let steady_since = match slot {
             Some(previous)
-                if previous.process() == process && now.saturating_since(previous.received_at) <= gap =>
+                if previous.process() == process
+                    && now.saturating_since(previous.received_at) <= steady_gap_max =>
             {
                 previous.steady_since
             }
@@ -149,19 +150,20 @@ impl Watch {
     }
 
     /// Counts a fencing.
-    pub(super) fn record_fencing(&mut self, now: Instant, calm: Duration) {
-        self.flaps = self.flaps_now(now, calm).saturating_add(1).min(FLAPS_MAX);
-        self.last_fence = Some(now);
+    pub(super) fn record_fencing(&mut self, now: Instant, half_life: Duration) {
+        self.flaps = self.flaps_now(now, half_life).saturating_add(1).min(FLAPS_MAX);
+        self.last_fenced_at = Some(now);
         if let Some(sender) = &mut self.sender {
             sender.steady_since = now;
         }
     }
 
-    /// Returns the number of recent fencings. It is halved for each period `calm` since the last one.
-    pub(super) fn flaps_now(&self, now: Instant, calm: Duration) -> u32 {
-        let quiet = self.last_fence.map_or(Duration::ZERO, |last| now.saturating_since(last));
+    /// Returns the number of recent fencings. It is halved for each period `half_life` since the last one.
+    pub(super) fn flaps_now(&self, now: Instant, half_life: Duration) -> u32 {
+        let time_since_fencing =
+            self.last_fenced_at.map_or(Duration::ZERO, |fenced_at| now.saturating_since(fenced_at));
         // A half-life of zero disables the decay.
-        let halvings = quiet.as_nanos().checked_div(calm.as_nanos()).unwrap_or(0);
+        let halvings = time_since_fencing.as_nanos().checked_div(half_life.as_nanos()).unwrap_or(0);
         self.flaps.checked_shr(saturating_u32(halvings)).unwrap_or(0)
     }
 

@@ -67,13 +67,13 @@ impl<T> Entry<T> {
 impl Entry<()> {
     /// Returns the parts of this placeholder before and after `other`.
     pub(super) fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
-        let part = |Range { start, end }: Range<Offset>| {
+        let placeholder_for = |Range { start, end }: Range<Offset>| {
             if end <= start {
                 return None;
             }
             let count = u32::try_from(end.value() - start.value()).ok()?;
             Some(Entry { first: start, count, ..self.clone() })
         };
-        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(part)
+        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(placeholder_for)
     }
 }

@@ -61,7 +61,7 @@ pub struct Read {
 /// Equality compares only the logs, and ignores the disk space.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Logs<T> {
-    all: SortedMap<PartitionId, Log<T>>,
+    by_partition: SortedMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
     /// Bytes that Raft entries may take on a full disk, if the store knows that.
@@ -99,7 +99,7 @@ pub struct Log<T> {
 impl<T> Default for Logs<T> {
     fn default() -> Logs<T> {
         Logs {
-            all: SortedMap::new(),
+            by_partition: SortedMap::new(),
             room: Room::default(),
             summaries: None,
             space_for_entries: None,
@@ -110,7 +110,7 @@ impl<T> Default for Logs<T> {
 
 impl<T: PartialEq> PartialEq for Logs<T> {
     fn eq(&self, other: &Logs<T>) -> bool {
-        self.all == other.all
+        self.by_partition == other.by_partition
     }
 }
 
@@ -119,7 +119,7 @@ impl<T: Eq> Eq for Logs<T> {}
 impl<T> Logs<T> {
     /// Appends a batch to a log. If there is no log yet, creates one that begins at offset 0.
     pub fn append(&mut self, partition: PartitionId, entry: Entry<T>) {
-        let log = self.all.entry(partition).or_insert_with(|| Log::new(Offset::default()));
+        let log = self.by_partition.entry(partition).or_insert_with(|| Log::new(Offset::default()));
         log.end = entry.end();
         if let Some(summaries) = &mut self.summaries {
             summaries.add(partition, &entry);
@@ -127,17 +127,17 @@ impl<T> Logs<T> {
         log.batches.push_back(entry);
     }
 
-    fn apply_with(&mut self, change: &Change, keep: impl Fn(&Bytes) -> T) {
+    fn apply_with(&mut self, change: &Change, store_records: impl Fn(&Bytes) -> T) {
         match &change.what {
             What::Append(batch) => {
-                self.append(change.partition, Entry::of(batch, keep(&batch.records)));
+                self.append(change.partition, Entry::of(batch, store_records(&batch.records)));
             }
-            what @ (What::Truncate(_)
+            operation @ (What::Truncate(_)
             | What::Trim(_)
             | What::Restart(_)
             | What::Committed(_)
             | What::Remove) => {
-                self.change(change.partition, what);
+                self.change(change.partition, operation);
             }
         }
     }
@@ -151,14 +151,14 @@ impl<T> Logs<T> {
     pub(crate) fn change_with_removed(
         &mut self,
         partition: PartitionId,
-        what: &What,
+        operation: &What,
         mut on_removed: impl FnMut(Entry<T>),
     ) {
         if let Some(summaries) = &mut self.summaries {
-            summaries.change(partition, what);
+            summaries.change(partition, operation);
         }
-        let log = self.all.get_mut(&partition);
-        match what {
+        let log = self.by_partition.get_mut(&partition);
+        match operation {
             What::Append(_) => {}
             What::Truncate(end) => {
                 if let Some(log) = log {
@@ -173,7 +173,7 @@ impl<T> Logs<T> {
                 }
             }
             What::Restart(start) => {
-                if let Some(old_log) = self.all.insert(partition, Log::new(*start)) {
+                if let Some(old_log) = self.by_partition.insert(partition, Log::new(*start)) {
                     old_log.batches.into_iter().for_each(&mut on_removed);
                 }
             }
@@ -183,7 +183,7 @@ impl<T> Logs<T> {
                 }
             }
             What::Remove => {
-                if let Some(old_log) = self.all.remove(&partition) {
+                if let Some(old_log) = self.by_partition.remove(&partition) {
                     old_log.batches.into_iter().for_each(&mut on_removed);
                 }
             }
@@ -193,7 +193,7 @@ impl<T> Logs<T> {
     /// Adds a log with these offsets and no batches. Use [`Log::place`] to insert its batches.
     pub fn begin(&mut self, partition: PartitionId, start: Offset, end: Offset, high_watermark: Offset) {
         let log = Log { start, end, high_watermark, batches: VecDeque::new() };
-        self.all.insert(partition, log);
+        self.by_partition.insert(partition, log);
     }
 
     /// Returns the same logs, with the records of each batch converted by `records`.
@@ -208,7 +208,7 @@ impl<T> Logs<T> {
         let summaries = self.summaries.clone();
         let damage = self.damage.clone();
         Logs {
-            all: self.all.iter().map(convert_log).collect(),
+            by_partition: self.by_partition.iter().map(convert_log).collect(),
             room: self.room,
             space_for_entries: self.space_for_entries,
             summaries,
@@ -220,7 +220,7 @@ impl<T> Logs<T> {
     #[doc(hidden)]
     #[must_use]
     pub fn without_tombstones(mut self) -> Logs<T> {
-        self.all.retain(|id, _| id.tombstones_of().is_none());
+        self.by_partition.retain(|id, _| id.tombstones_of().is_none());
         self
     }
 
@@ -260,17 +260,17 @@ impl<T> Logs<T> {
     /// Returns the log of a partition, if there is one.
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<&Log<T>> {
-        self.all.get(&partition)
+        self.by_partition.get(&partition)
     }
 
     /// Returns the log of a partition for modification, if there is one.
     pub fn get_mut(&mut self, partition: PartitionId) -> Option<&mut Log<T>> {
-        self.all.get_mut(&partition)
+        self.by_partition.get_mut(&partition)
     }
 
     /// Iterates over all logs in ascending order of partition.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionId, &Log<T>)> {
-        self.all.iter().map(|(partition, log)| (*partition, log))
+        self.by_partition.iter().map(|(partition, log)| (*partition, log))
     }
 
     /// Returns the summary of each log, which a node needs at startup.
@@ -288,7 +288,7 @@ impl<T> Logs<T> {
             }
             stored
         };
-        self.all.iter().map(summarize).collect()
+        self.by_partition.iter().map(summarize).collect()
     }
 }
 
@@ -321,13 +321,14 @@ impl<T> Log<T> {
     }
 
     fn truncate(&mut self, end: Offset, mut on_removed: impl FnMut(Entry<T>)) {
-        while let Some(mut last) = self.batches.pop_back_if(|batch| batch.end() > end) {
-            if last.first < end {
-                last.count = u32::try_from(end.value() - last.first.value()).unwrap_or(last.count);
-                self.batches.push_back(last);
+        while let Some(mut last_batch) = self.batches.pop_back_if(|batch| batch.end() > end) {
+            if last_batch.first < end {
+                last_batch.count =
+                    u32::try_from(end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
+                self.batches.push_back(last_batch);
                 break;
             }
-            on_removed(last);
+            on_removed(last_batch);
         }
         self.end = self.end.min(end).max(self.start);
         self.high_watermark = self.high_watermark.min(self.end);
@@ -335,8 +336,8 @@ impl<T> Log<T> {
     }
 
     fn drop_trimmed(&mut self, mut on_removed: impl FnMut(Entry<T>)) {
-        while let Some(first) = self.batches.pop_front_if(|batch| batch.end() <= self.start) {
-            on_removed(first);
+        while let Some(first_batch) = self.batches.pop_front_if(|batch| batch.end() <= self.start) {
+            on_removed(first_batch);
         }
     }
 
@@ -359,27 +360,27 @@ impl<T> Log<T> {
     /// Returns whether the batches cover the log from start to end without a gap.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        let mut at = self.start;
+        let mut next_offset = self.start;
         for batch in &self.batches {
-            let spans_start = at == self.start && (batch.first..batch.end()).contains(&at);
-            if batch.first != at && !spans_start {
+            let spans_start = next_offset == self.start && (batch.first..batch.end()).contains(&next_offset);
+            if batch.first != next_offset && !spans_start {
                 return false;
             }
-            at = batch.end();
+            next_offset = batch.end();
         }
-        at == self.end
+        next_offset == self.end
     }
 
     /// Returns the batches that match a [`Read`].
     pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
         let position = self.batches.partition_point(|batch| batch.end() <= read.from);
         let until = read.until;
-        let mut remaining = read.bytes;
+        let mut remaining_bytes = read.bytes;
         let mut is_first = true;
         self.batches.iter().skip(position).take_while(move |batch| {
             let bytes = to_usize(batch.length);
-            let fits = is_first || (batch.end() <= until && bytes <= remaining);
-            remaining = remaining.saturating_sub(bytes);
+            let fits = is_first || (batch.end() <= until && bytes <= remaining_bytes);
+            remaining_bytes = remaining_bytes.saturating_sub(bytes);
             is_first = false;
             fits
         })
@@ -395,7 +396,7 @@ impl<T> Logs<T> {
         offsets: Range<Offset>,
         high_watermark: Offset,
     ) {
-        let log = self.all.entry(partition).or_insert_with(|| Log::new(offsets.start));
+        let log = self.by_partition.entry(partition).or_insert_with(|| Log::new(offsets.start));
         log.start = offsets.start;
         log.end = offsets.end;
         log.high_watermark = high_watermark;
@@ -420,13 +421,13 @@ impl Log<()> {
     /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
         let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
-        if let Some(lost) = self.batches.get(position).cloned()
-            && lost.is_placeholder()
-            && lost.first < entry.end()
+        if let Some(placeholder) = self.batches.get(position).cloned()
+            && placeholder.is_placeholder()
+            && placeholder.first < entry.end()
         {
             self.batches.remove(position);
-            for rest in lost.around(&entry) {
-                self.place(rest);
+            for remainder in placeholder.around(&entry) {
+                self.place(remainder);
             }
         }
         self.place(entry);

@@ -44,8 +44,8 @@ impl Stored {
         self.epochs.begin(entry.epoch, first.max(self.start));
         self.end = entry.end();
         self.chunks.push(first, self.end, entry.length, entry.time);
-        if let Some(stamp) = entry.stamp {
-            self.producers.add(stamp, first, entry.count, self.high_watermark);
+        if let Some(producer_sequence) = entry.stamp {
+            self.producers.add(producer_sequence, first, entry.count, self.high_watermark);
         }
     }
 

@@ -19,8 +19,8 @@ use crate::base::time::WallSeconds;
 pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
 impl Summaries {
-    pub(super) fn of(all: Vec<Stored>) -> Summaries {
-        Summaries(all.into_iter().map(|log| (log.partition, vec![log])).collect())
+    pub(super) fn of(logs: Vec<Stored>) -> Summaries {
+        Summaries(logs.into_iter().map(|log| (log.partition, vec![log])).collect())
     }
 
     /// Returns whether the sizes of all runs add up.
@@ -46,22 +46,23 @@ impl Summaries {
         let runs = self.0.entry(partition).or_default();
         carve_placeholder(runs, entry);
         let mut position = runs.partition_point(|run| run.start < entry.end());
-        let can_merge = |before: &Stored| !entry.is_placeholder() && placeholder(before).is_none();
+        let can_merge =
+            |previous_run: &Stored| !entry.is_placeholder() && as_placeholder(previous_run).is_none();
         match runs[..position].last() {
-            Some(before) if entry.first < before.end => return,
-            Some(before) if entry.first == before.end && can_merge(before) => position -= 1,
+            Some(previous_run) if entry.first < previous_run.end => return,
+            Some(previous_run) if entry.first == previous_run.end && can_merge(previous_run) => position -= 1,
             Some(_) | None => runs.insert(position, Stored::new(partition, entry.first, Offset::default())),
         }
         runs[position].push(entry);
-        if let Some(stamp) = entry.stamp {
-            runs[position].producers.keep_recent(stamp.producer, committed);
+        if let Some(producer_sequence) = entry.stamp {
+            runs[position].producers.keep_recent(producer_sequence.producer, committed);
         }
     }
 
     /// Applies a change other than an append.
-    pub(crate) fn change(&mut self, partition: PartitionId, what: &What) {
+    pub(crate) fn change(&mut self, partition: PartitionId, operation: &What) {
         let Some(runs) = self.0.get_mut(&partition) else { return };
-        match *what {
+        match *operation {
             What::Append(_) => {}
             What::Restart(_) | What::Remove => {
                 self.0.remove(&partition);
@@ -74,25 +75,25 @@ impl Summaries {
             }
             What::Truncate(end) => {
                 runs.retain(|run| run.start < end);
-                if let Some(last) = runs.last_mut()
-                    && end < last.end
+                if let Some(last_run) = runs.last_mut()
+                    && end < last_run.end
                 {
-                    last.end = end;
-                    last.high_watermark = last.high_watermark.min(end);
-                    last.epochs.truncate(end);
-                    last.producers.truncate(end);
-                    last.chunks.truncate(end);
+                    last_run.end = end;
+                    last_run.high_watermark = last_run.high_watermark.min(end);
+                    last_run.epochs.truncate(end);
+                    last_run.producers.truncate(end);
+                    last_run.chunks.truncate(end);
                 }
             }
             What::Trim(start) => {
                 runs.retain(|run| start < run.end);
-                if let Some(first) = runs.first_mut()
-                    && first.start < start
+                if let Some(first_run) = runs.first_mut()
+                    && first_run.start < start
                 {
-                    first.start = start;
-                    first.epochs.trim(start);
-                    first.producers.trim(start);
-                    first.chunks.trim(start);
+                    first_run.start = start;
+                    first_run.epochs.trim(start);
+                    first_run.producers.trim(start);
+                    first_run.chunks.trim(start);
                 }
             }
         }
@@ -119,20 +120,20 @@ fn carve_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     if run.start >= entry.end() {
         return;
     }
-    let Some(lost) = placeholder(run) else { return };
+    let Some(lost_records) = as_placeholder(run) else { return };
     let partition = run.partition;
     let to_run = |remainder: Entry<()>| {
         let mut new_run = Stored::new(partition, remainder.first, Offset::default());
         new_run.push(&remainder);
         new_run
     };
-    runs.splice(position..=position, lost.around(entry).map(to_run));
+    runs.splice(position..=position, lost_records.around(entry).map(to_run));
 }
 
 /// Returns the placeholder that a run consists of, if it does.
-fn placeholder(run: &Stored) -> Option<Entry<()>> {
+fn as_placeholder(run: &Stored) -> Option<Entry<()>> {
     let has_payload = run.chunks.bytes() > 0;
-    let has_timestamp = run.chunks.last() != WallSeconds::default();
+    let has_timestamp = run.chunks.last_timestamp() != WallSeconds::default();
     if has_payload || has_timestamp {
         return None;
     }
@@ -159,11 +160,14 @@ mod tests {
     fn with_batches(id: PartitionId, count: u64) -> Summaries {
         let mut summaries = Summaries::default();
         for sequence in 0..count {
-            let stamp = Some(Stamp { producer: ProducerId::new(7), sequence });
+            let producer_sequence = Some(Stamp { producer: ProducerId::new(7), sequence });
             let first = Offset::new(sequence);
             let epoch = LeaderEpoch::new(1);
             let time = WallSeconds(1);
-            summaries.add(id, &Entry { first, epoch, count: 1, stamp, time, length: 100, records: () });
+            summaries.add(
+                id,
+                &Entry { first, epoch, count: 1, stamp: producer_sequence, time, length: 100, records: () },
+            );
         }
         summaries
     }

@@ -419,7 +419,7 @@ pub enum Refusal {
     NoPartitions,
     /// The minimum ISR size is not between 1 and the replication factor.
     #[error(
-        "a minimum of {min_in_sync} in-sync replicas is invalid for a replication factor of {replicas}: {}", correction(.replicas)
+        "a minimum of {min_in_sync} in-sync replicas is invalid for a replication factor of {replicas}: {}", min_in_sync_advice(.replicas)
     )]
     MinInSync {
         /// Requested minimum.
@@ -530,6 +530,6 @@ fn or_none<T: core::fmt::Display>(value: &Option<T>) -> String {
 }
 
 /// Returns what to change when the minimum of replicas in sync does not fit the number of replicas.
-fn correction(replicas: &u16) -> String {
+fn min_in_sync_advice(replicas: &u16) -> String {
     if *replicas == 0 { "use 1 or more replicas".to_owned() } else { format!("use 1 to {replicas}") }
 }

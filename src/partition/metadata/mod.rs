@@ -166,7 +166,7 @@ impl Shared {
 
 impl From<Shared> for Metadata {
     fn from(shared: Shared) -> Metadata {
-        Metadata::index(shared.0)
+        Metadata::with_indexes(shared.0)
     }
 }
 
@@ -218,9 +218,9 @@ impl Metadata {
     ///
     /// The result is a [`Refusal`] if the command is rejected. The state is unchanged in that case.
     pub fn replay(&mut self, index: LogIndex, command: &Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
-        let answer = self.execute(index, command);
-        debug_assert!(answer.is_ok() || self.deltas.is_empty(), "what is refused changes nothing");
-        (answer, core::mem::take(&mut self.deltas))
+        let result = self.execute(index, command);
+        debug_assert!(result.is_ok() || self.deltas.is_empty(), "what is refused changes nothing");
+        (result, core::mem::take(&mut self.deltas))
     }
 
     fn execute(&mut self, index: LogIndex, command: &Command) -> Result<Outcome, Refusal> {
@@ -320,8 +320,8 @@ impl Metadata {
 
     /// Iterates over all partitions in ascending order of ID.
     pub fn all_partitions(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.state.topics.iter().flat_map(|(topic, record)| {
-            let numbered = (0..).zip(&record.partitions);
+        self.state.topics.iter().flat_map(|(topic, topic_record)| {
+            let numbered = (0..).zip(&topic_record.partitions);
             numbered.map(|(number, partition)| {
                 effort::spend(1);
                 (PartitionId { topic: *topic, number }, partition)
@@ -335,18 +335,18 @@ impl Metadata {
         self.partitions
     }
 
-    /// Returns how many partitions the last command has examined or changed, at most. `before` is the number of partitions
+    /// Returns how many partitions the last command has examined or changed, at most. `partition_count_before` is the number of partitions
     /// before it.
     ///
     /// The length of a command does not show that: the shortest ones examine all partitions of a node or a topic.
     pub(crate) fn examined(
         &self,
-        answer: &Result<Outcome, Refusal>,
+        result: &Result<Outcome, Refusal>,
         deltas: &[Delta],
-        before: usize,
+        partition_count_before: usize,
     ) -> usize {
-        let proposed = if let Ok(Outcome::Each(answers)) = answer { answers.len() } else { 0 };
-        let of_delta = |delta: &Delta| match delta {
+        let alteration_count = if let Ok(Outcome::Each(results)) = result { results.len() } else { 0 };
+        let examined_for = |delta: &Delta| match delta {
             Delta::Node(node) | Delta::NodeGone(node) => {
                 self.partitions_by_node.get(node).map_or(0, BTreeSet::len)
             }
@@ -354,8 +354,8 @@ impl Metadata {
             Delta::Partition(_) => 1,
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
         };
-        let changed: usize = deltas.iter().map(of_delta).sum();
-        changed + proposed + before.abs_diff(self.partitions)
+        let changed_count: usize = deltas.iter().map(examined_for).sum();
+        changed_count + alteration_count + partition_count_before.abs_diff(self.partitions)
     }
 
     /// Iterates over the partitions that are being reassigned.
@@ -368,11 +368,11 @@ impl Metadata {
         &self,
         first: PartitionId,
     ) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.state.topics.range(first.topic..).flat_map(move |(topic, record)| {
-            let skipped = if *topic == first.topic { first.number } else { 0 };
-            let rest = record.partitions.get(to_usize(skipped)..).unwrap_or_default();
-            (skipped..)
-                .zip(rest)
+        self.state.topics.range(first.topic..).flat_map(move |(topic, topic_record)| {
+            let first_number = if *topic == first.topic { first.number } else { 0 };
+            let partitions = topic_record.partitions.get(to_usize(first_number)..).unwrap_or_default();
+            (first_number..)
+                .zip(partitions)
                 .map(|(number, partition)| (PartitionId { topic: *topic, number }, partition))
         })
     }
@@ -392,9 +392,9 @@ impl Metadata {
         stays: impl Fn(NodeId) -> bool,
     ) -> impl Iterator<Item = (&str, u32)> {
         self.partitions_of(node).filter_map(move |id| {
-            let record = self.partition(id)?;
+            let partition = self.partition(id)?;
             let topic = self.topic(id.topic)?;
-            let complete_replicas = || record.in_sync.iter().chain(&record.eligible).copied();
+            let complete_replicas = || partition.in_sync.iter().chain(&partition.eligible).copied();
             let has_complete_copy = complete_replicas().any(|replica| replica == node);
             let is_lost =
                 has_complete_copy && !complete_replicas().any(|replica| replica != node && stays(replica));
@@ -463,8 +463,8 @@ impl Metadata {
         if self.state.nodes.is_empty() {
             return Err(Refusal::NoNodes);
         }
-        let unsupporting = self.nodes().find(|(_, record)| record.features < to);
-        if let Some((node, record)) = unsupporting {
+        let outdated_node = self.nodes().find(|(_, record)| record.features < to);
+        if let Some((node, record)) = outdated_node {
             return Err(Refusal::NodeLacksFeatures { node, features: record.features, level: to });
         }
         self.state.feature_level = to;
@@ -488,7 +488,7 @@ impl Metadata {
                 let is_active = |node| self.is_active(node);
                 partition
                     .check(topic.spec.min_in_sync, is_active)
-                    .map_err(|rule| format!("partition {partition_id}: {rule}"))?;
+                    .map_err(|violation| format!("partition {partition_id}: {violation}"))?;
                 if let Some(node) = partition.replicas.iter().find(|node| self.node(**node).is_none()) {
                     return Err(format!("partition {partition_id}: node {node} is not registered"));
                 }
@@ -497,11 +497,11 @@ impl Metadata {
         if self.state.names.len() != self.state.topics.len() {
             return Err("the index of names has a name without a topic".to_owned());
         }
-        let derived = Metadata::index(self.state.clone());
-        let sets_match = derived.partitions_by_node == self.partitions_by_node
-            && derived.leaderless == self.leaderless
-            && derived.moving == self.moving;
-        let counts_match = derived.lagging == self.lagging && derived.partitions == self.partitions;
+        let rebuilt = Metadata::with_indexes(self.state.clone());
+        let sets_match = rebuilt.partitions_by_node == self.partitions_by_node
+            && rebuilt.leaderless == self.leaderless
+            && rebuilt.moving == self.moving;
+        let counts_match = rebuilt.lagging == self.lagging && rebuilt.partitions == self.partitions;
         if sets_match && counts_match {
             Ok(())
         } else {
@@ -510,11 +510,11 @@ impl Metadata {
     }
 
     /// Builds the derived indexes.
-    fn index(state: State) -> Metadata {
+    fn with_indexes(state: State) -> Metadata {
         let mut metadata = Metadata { state, ..Metadata::default() };
-        for (topic, record) in &metadata.state.topics {
-            metadata.partitions += record.partitions.len();
-            for (number, partition) in (0..).zip(&record.partitions) {
+        for (topic, topic_record) in &metadata.state.topics {
+            metadata.partitions += topic_record.partitions.len();
+            for (number, partition) in (0..).zip(&topic_record.partitions) {
                 let id = PartitionId { topic: *topic, number };
                 for node in &partition.replicas {
                     metadata.partitions_by_node.entry(*node).or_default().insert(id);
@@ -543,7 +543,7 @@ impl TryFrom<State> for Metadata {
     type Error = Contradiction;
 
     fn try_from(state: State) -> Result<Metadata, Contradiction> {
-        let metadata = Metadata::index(state);
+        let metadata = Metadata::with_indexes(state);
         metadata.check().map_err(Contradiction)?;
         Ok(metadata)
     }

@@ -37,9 +37,13 @@ pub struct NodeRecord {
 
 impl NodeRecord {
     /// Checks that the record is the version that the sender of a command saw.
-    pub(super) fn check_version(&self, node: NodeId, seen: LogIndex) -> Result<(), Refusal> {
-        let current = self.changed;
-        if current == seen { Ok(()) } else { Err(Refusal::NodeRecordStale { node, current }) }
+    pub(super) fn check_version(&self, node: NodeId, expected_version: LogIndex) -> Result<(), Refusal> {
+        let current_version = self.changed;
+        if current_version == expected_version {
+            Ok(())
+        } else {
+            Err(Refusal::NodeRecordStale { node, current: current_version })
+        }
     }
 }
 

@@ -19,61 +19,65 @@ use crate::base::id::{LogIndex, NodeEpoch, NodeId, PartitionId};
 use crate::base::primitives::to_u64;
 
 impl Metadata {
-    pub(super) fn register(&mut self, index: LogIndex, new: &Registration) -> Result<Outcome, Refusal> {
-        let Registration { node, token, boot, known, features, weight, .. } = *new;
-        let level = self.state.feature_level;
-        if features < level {
-            return Err(Refusal::NodeLacksFeatures { node, features, level });
+    pub(super) fn register(
+        &mut self,
+        index: LogIndex,
+        registration: &Registration,
+    ) -> Result<Outcome, Refusal> {
+        let Registration { node, token, boot, known: expected_epoch, features, weight, .. } = *registration;
+        let feature_level = self.state.feature_level;
+        if features < feature_level {
+            return Err(Refusal::NodeLacksFeatures { node, features, level: feature_level });
         }
         if weight == 0 {
             return Err(Refusal::Weightless);
         }
-        let old = self.state.nodes.get(&node);
+        let old_record = self.state.nodes.get(&node);
         // The same process repeats its registration.
-        if let Some(old) = old
-            && old.token == token
-            && old.boot == boot
+        if let Some(old_record) = old_record
+            && old_record.token == token
+            && old_record.boot == boot
         {
-            return Ok(Outcome::Registered(old.epoch));
+            return Ok(Outcome::Registered(old_record.epoch));
         }
-        let current = old.map(|old| old.epoch);
-        if current != known {
-            return Err(Refusal::NodeEpochStale { node, current });
+        let current_epoch = old_record.map(|old_record| old_record.epoch);
+        if current_epoch != expected_epoch {
+            return Err(Refusal::NodeEpochStale { node, current: current_epoch });
         }
-        if let Some(old) = old
-            && old.state != NodeState::Fenced
+        if let Some(old_record) = old_record
+            && old_record.state != NodeState::Fenced
         {
-            return Err(Refusal::NodeIsHere { node, boot: old.boot });
+            return Err(Refusal::NodeIsHere { node, boot: old_record.boot });
         }
         // The state of the previous session decides whether the node may have lost records.
-        let keeps_everything = old.is_some_and(|old| {
-            let has_same_disk = old.token == token && old.reason != FenceReason::Disk;
-            let has_shut_down_cleanly = new.ended == current;
-            has_same_disk && (old.is_durable || has_shut_down_cleanly)
+        let has_kept_records = old_record.is_some_and(|old_record| {
+            let has_same_disk = old_record.token == token && old_record.reason != FenceReason::Disk;
+            let has_shut_down_cleanly = registration.ended == current_epoch;
+            has_same_disk && (old_record.is_durable || has_shut_down_cleanly)
         });
         let epoch = NodeEpoch::new(index.value());
         let record = NodeRecord {
             token,
             boot,
-            address: new.address.clone(),
+            address: registration.address.clone(),
             epoch,
             changed: index,
-            is_durable: new.is_durable,
+            is_durable: registration.is_durable,
             state: NodeState::Fenced,
             reason: FenceReason::New,
-            is_draining: old.is_some_and(|old| old.is_draining),
-            weight: old.map_or(weight, |old| old.weight),
-            rack: new.rack.clone(),
+            is_draining: old_record.is_some_and(|old_record| old_record.is_draining),
+            weight: old_record.map_or(weight, |old_record| old_record.weight),
+            rack: registration.rack.clone(),
             features,
         };
         self.state.nodes.insert(node, record);
         self.deltas.push(Delta::Node(node));
-        if !keeps_everything {
+        if !has_kept_records {
             for id in self.collect_partitions_of(node) {
                 let is_eligible =
                     self.partition(id).is_some_and(|partition| partition.eligible.contains(&node));
                 if is_eligible {
-                    self.change(id, Why::Fenced(node), |partition| partition.doubt(node));
+                    self.change_partition(id, Why::Fenced(node), |partition| partition.mark_doubted(node));
                 }
             }
         }
@@ -87,16 +91,16 @@ impl Metadata {
         index: LogIndex,
         node: NodeId,
         epoch: NodeEpoch,
-        seen: LogIndex,
+        expected_version: LogIndex,
         reason: FenceReason,
     ) -> Result<Outcome, Refusal> {
-        let record = self.session(node, epoch)?;
+        let record = self.record_in_session(node, epoch)?;
         // A failed disk is reported even if the node is already fenced for another reason.
         let is_new_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
         if record.state == NodeState::Fenced && !is_new_disk_failure {
             return Ok(Outcome::Same);
         }
-        record.check_version(node, seen)?;
+        record.check_version(node, expected_version)?;
         record.state = NodeState::Fenced;
         record.reason = reason;
         record.changed = index;
@@ -111,10 +115,10 @@ impl Metadata {
         index: LogIndex,
         node: NodeId,
         epoch: NodeEpoch,
-        seen: LogIndex,
+        expected_version: LogIndex,
         applied: LogIndex,
     ) -> Result<Outcome, Refusal> {
-        let record = self.session(node, epoch)?;
+        let record = self.record_in_session(node, epoch)?;
         match record.state {
             NodeState::Active => return Ok(Outcome::Same),
             NodeState::ShuttingDown => return Err(Refusal::NodeIsNotFenced(node)),
@@ -123,7 +127,7 @@ impl Metadata {
         if applied.value() < epoch.value() {
             return Err(Refusal::NodeIsBehind { node, applied, registered: epoch });
         }
-        record.check_version(node, seen)?;
+        record.check_version(node, expected_version)?;
         record.state = NodeState::Active;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
@@ -140,15 +144,15 @@ impl Metadata {
         index: LogIndex,
         node: NodeId,
         epoch: NodeEpoch,
-        seen: LogIndex,
+        expected_version: LogIndex,
     ) -> Result<Outcome, Refusal> {
-        let record = self.session(node, epoch)?;
+        let record = self.record_in_session(node, epoch)?;
         match record.state {
             NodeState::ShuttingDown => return Ok(Outcome::Same),
             NodeState::Fenced => return Err(Refusal::NodeIsNotActive(node)),
             NodeState::Active => {}
         }
-        record.check_version(node, seen)?;
+        record.check_version(node, expected_version)?;
         record.state = NodeState::ShuttingDown;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
@@ -161,14 +165,14 @@ impl Metadata {
         &mut self,
         index: LogIndex,
         node: NodeId,
-        seen: LogIndex,
+        expected_version: LogIndex,
         is_draining: bool,
     ) -> Result<Outcome, Refusal> {
         let record = self.state.nodes.get_mut(&node).ok_or(Refusal::NodeUnknown(node))?;
         if record.is_draining == is_draining {
             return Ok(Outcome::Same);
         }
-        record.check_version(node, seen)?;
+        record.check_version(node, expected_version)?;
         record.is_draining = is_draining;
         record.changed = index;
         self.deltas.push(Delta::Node(node));
@@ -179,7 +183,7 @@ impl Metadata {
         &mut self,
         index: LogIndex,
         node: NodeId,
-        seen: LogIndex,
+        expected_version: LogIndex,
         weight: u32,
         rack: Option<&str>,
     ) -> Result<Outcome, Refusal> {
@@ -190,7 +194,7 @@ impl Metadata {
         if record.weight == weight && record.rack.as_deref() == rack {
             return Ok(Outcome::Same);
         }
-        record.check_version(node, seen)?;
+        record.check_version(node, expected_version)?;
         record.weight = weight;
         record.changed = index;
         record.rack = rack.map(str::to_owned);
@@ -199,7 +203,7 @@ impl Metadata {
     }
 
     pub(super) fn deregister(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<Outcome, Refusal> {
-        if self.session(node, epoch)?.state != NodeState::Fenced {
+        if self.record_in_session(node, epoch)?.state != NodeState::Fenced {
             return Err(Refusal::NodeIsNotFenced(node));
         }
         let replica_count = self.replica_count(node);
@@ -212,7 +216,7 @@ impl Metadata {
     }
 
     /// Returns the record of a node if it is in this session.
-    fn session(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<&mut NodeRecord, Refusal> {
+    fn record_in_session(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<&mut NodeRecord, Refusal> {
         let record = self.state.nodes.get_mut(&node).ok_or(Refusal::NodeUnknown(node))?;
         if record.epoch != epoch {
             return Err(Refusal::NodeEpochStale { node, current: Some(record.epoch) });
@@ -225,14 +229,16 @@ impl Metadata {
     }
 
     /// Removes a node from all in-sync sets. If it may have lost records, it is also no longer eligible.
-    fn remove_from_isrs(&mut self, node: NodeId, why: Why, is_doubted: bool) {
+    fn remove_from_isrs(&mut self, node: NodeId, cause: Why, may_have_lost_records: bool) {
         for id in self.collect_partitions_of(node) {
             let Some(partition) = self.partition(id) else { continue };
             let is_in_sync = partition.in_sync.contains(&node);
-            if is_doubted && (is_in_sync || partition.eligible.contains(&node)) {
-                self.change(id, why, |partition| partition.doubt(node));
+            if may_have_lost_records && (is_in_sync || partition.eligible.contains(&node)) {
+                self.change_partition(id, cause, |partition| partition.mark_doubted(node));
             } else if is_in_sync {
-                self.change(id, why, |partition| partition.in_sync.retain(|other| *other != node));
+                self.change_partition(id, cause, |partition| {
+                    partition.in_sync.retain(|member| *member != node)
+                });
             }
         }
     }

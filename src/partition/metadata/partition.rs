@@ -1,6 +1,6 @@
 //! The state of a partition, and the steps that complete every change to it.
 //!
-//! A command changes only the fields that it targets. [`Partition::finish`] then updates the others, in this order
+//! A command changes only the fields that it targets. [`Partition::complete_change`] then updates the others, in this order
 //! (KIP-966, KIP-455):
 //!
 //! 1. Reassignment: it is complete when all target replicas are in the ISR.
@@ -89,7 +89,7 @@ pub enum Why {
     Unclean,
 }
 
-/// The input of [`Partition::finish`] from outside of the record.
+/// The input of [`Partition::complete_change`] from outside of the record.
 pub(super) struct TopicRules<'a> {
     pub(super) min_in_sync: u16,
     pub(super) recovery: Recovery,
@@ -124,10 +124,10 @@ impl Partition {
     /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a reassignment is
     /// adding do not count: the partition has never relied on them.
     pub(super) fn lagging(&self) -> impl Iterator<Item = NodeId> {
-        let settled =
+        let original_replicas =
             self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original);
         let has_leader = self.leader.is_some();
-        settled.iter().copied().filter(move |node| has_leader && !self.in_sync.contains(node))
+        original_replicas.iter().copied().filter(move |node| has_leader && !self.in_sync.contains(node))
     }
 
     /// Adds this partition to the number of partitions for which each node lags.
@@ -140,9 +140,9 @@ impl Partition {
     /// Undoes [`count_lagging`](Partition::count_lagging).
     pub(super) fn uncount_lagging(&self, counts: &mut SortedMap<NodeId, usize>) {
         for node in self.lagging() {
-            let remaining = counts.remove(&node).unwrap_or_default().saturating_sub(1);
-            if remaining > 0 {
-                counts.insert(node, remaining);
+            let remaining_count = counts.remove(&node).unwrap_or_default().saturating_sub(1);
+            if remaining_count > 0 {
+                counts.insert(node, remaining_count);
             }
         }
     }
@@ -181,48 +181,53 @@ impl Partition {
     /// This is the case if one of them has every committed record, or if no replica at all is known to have them.
     #[must_use]
     pub fn keeps_everything(&self, replicas: &[NodeId]) -> bool {
-        let complete = if self.in_sync.is_empty() { &self.eligible } else { &self.in_sync };
-        complete.is_empty() || complete.iter().any(|node| replicas.contains(node))
+        let complete_replicas = if self.in_sync.is_empty() { &self.eligible } else { &self.in_sync };
+        complete_replicas.is_empty() || complete_replicas.iter().any(|node| replicas.contains(node))
     }
 
     /// Returns whether enough complete copies stay on `replicas`: as many as writes need, or all that there are if
     /// those are fewer. An acknowledged record may be on only `min_in_sync` disks. Copies on inactive nodes do not
     /// count: they may never come back, and must not block an operator who wants to replace them.
-    pub(super) fn keeps_enough(
+    pub(super) fn keeps_enough_copies(
         &self,
         replicas: &[NodeId],
         topic_min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let complete = || self.in_sync.iter().chain(&self.eligible).filter(|node| is_active(**node));
-        let kept = complete().filter(|node| replicas.contains(node)).count();
-        kept >= self.min_in_sync(topic_min_in_sync).min(complete().count())
+        let complete_replicas = || self.in_sync.iter().chain(&self.eligible).filter(|node| is_active(**node));
+        let kept_count = complete_replicas().filter(|node| replicas.contains(node)).count();
+        kept_count >= self.min_in_sync(topic_min_in_sync).min(complete_replicas().count())
     }
 
     /// Marks that `node` may have lost records: it is neither in sync nor eligible any longer.
-    pub(super) fn doubt(&mut self, node: NodeId) {
-        self.in_sync.retain(|other| *other != node);
-        self.eligible.retain(|other| *other != node);
-        insert(&mut self.doubted, node);
+    pub(super) fn mark_doubted(&mut self, node: NodeId) {
+        self.in_sync.retain(|listed_node| *listed_node != node);
+        self.eligible.retain(|listed_node| *listed_node != node);
+        insert_sorted(&mut self.doubted, node);
     }
 
-    /// Completes a change of the record `before`. Returns whether a new leader may lack acknowledged records.
-    pub(super) fn finish(&mut self, before: &Partition, rules: &TopicRules<'_>, why: Why) -> bool {
+    /// Completes a change of the record `previous`. Returns whether a new leader may lack acknowledged records.
+    pub(super) fn complete_change(
+        &mut self,
+        previous: &Partition,
+        rules: &TopicRules<'_>,
+        cause: Why,
+    ) -> bool {
         self.complete_reassignment();
-        self.update_eligible(before, rules);
-        let may_have_lost = self.elect(rules);
+        self.update_eligible(previous, rules);
+        let is_unclean_election = self.elect(rules);
         if self.has_full_isr(rules.min_in_sync) {
             self.clear_eligible();
         }
-        let lost_a_replica = before.replicas.iter().any(|node| !self.replicas.contains(node));
-        if self.leader != before.leader {
-            self.why = why;
+        let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
+        if self.leader != previous.leader {
+            self.why = cause;
         }
-        if self.leader != before.leader || lost_a_replica {
+        if self.leader != previous.leader || has_removed_replica {
             self.leader_epoch = self.leader_epoch.next();
         }
         self.epoch = self.epoch.next();
-        may_have_lost
+        is_unclean_election
     }
 
     fn complete_reassignment(&mut self) {
@@ -236,13 +241,13 @@ impl Partition {
 
     /// Updates the eligible replicas. Those that were in sync when too few were left stay eligible, since nothing is
     /// acknowledged from then on.
-    fn update_eligible(&mut self, before: &Partition, rules: &TopicRules<'_>) {
+    fn update_eligible(&mut self, previous: &Partition, rules: &TopicRules<'_>) {
         if self.has_full_isr(rules.min_in_sync) {
             self.clear_eligible();
             return;
         }
-        for node in &before.in_sync {
-            insert(&mut self.eligible, *node);
+        for node in &previous.in_sync {
+            insert_sorted(&mut self.eligible, *node);
         }
         let replicas = &self.replicas;
         let in_sync = &self.in_sync;
@@ -262,17 +267,17 @@ impl Partition {
     /// not eligible. Returns whether the election was unclean.
     fn elect(&mut self, rules: &TopicRules<'_>) -> bool {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
-        let in_sync = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
-        if self.leader.as_ref().is_some_and(|leader| in_sync(&leader)) {
+        let is_active_isr_member = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
+        if self.leader.as_ref().is_some_and(|leader| is_active_isr_member(&leader)) {
             return false;
         }
-        self.leader = self.replicas.iter().find(in_sync).copied();
+        self.leader = self.replicas.iter().find(is_active_isr_member).copied();
         if self.leader.is_some() || !self.in_sync.is_empty() {
             return false;
         }
-        let eligible = |node: &&NodeId| self.eligible.contains(*node) && can_lead(node);
-        if let Some(node) = self.replicas.iter().find(eligible).copied() {
-            self.lead_alone(node);
+        let is_active_and_eligible = |node: &&NodeId| self.eligible.contains(*node) && can_lead(node);
+        if let Some(node) = self.replicas.iter().find(is_active_and_eligible).copied() {
+            self.make_sole_leader(node);
             return false;
         }
         if rules.recovery != Recovery::Unclean || !self.eligible.is_empty() {
@@ -289,17 +294,17 @@ impl Partition {
         let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(rank).copied() else {
             return false;
         };
-        self.lead_alone(node);
+        self.make_sole_leader(node);
         self.is_recovering = true;
         true
     }
 
     /// Makes `node` the leader, and the only replica in sync.
-    pub(super) fn lead_alone(&mut self, node: NodeId) {
+    pub(super) fn make_sole_leader(&mut self, node: NodeId) {
         self.leader = Some(node);
         self.in_sync = vec![node];
-        self.eligible.retain(|other| *other != node);
-        self.doubted.retain(|other| *other != node);
+        self.eligible.retain(|listed_node| *listed_node != node);
+        self.doubted.retain(|listed_node| *listed_node != node);
     }
 
     /// Checks the invariants of the record. Returns a description of the first violation, if any.
@@ -308,15 +313,15 @@ impl Partition {
         min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,
     ) -> Result<(), &'static str> {
-        let ascends = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
-        let within = |nodes: &[NodeId]| nodes.iter().all(|node| self.replicas.contains(node));
-        let mut sorted = self.replicas.clone();
-        sorted.sort_unstable();
-        if sorted.is_empty() || !ascends(&sorted) {
+        let is_ascending = |nodes: &[NodeId]| nodes.windows(2).all(|pair| pair[0] < pair[1]);
+        let are_replicas = |nodes: &[NodeId]| nodes.iter().all(|node| self.replicas.contains(node));
+        let mut sorted_replicas = self.replicas.clone();
+        sorted_replicas.sort_unstable();
+        if sorted_replicas.is_empty() || !is_ascending(&sorted_replicas) {
             return Err("it has no replicas, or two on one node");
         }
         for nodes in [&self.in_sync, &self.eligible, &self.doubted] {
-            if !ascends(nodes) || !within(nodes) {
+            if !is_ascending(nodes) || !are_replicas(nodes) {
                 return Err("a node that is in sync, eligible or doubted has no replica, or is listed twice");
             }
         }
@@ -345,13 +350,14 @@ impl Partition {
             return Err("its epoch exceeds the maximum");
         }
         if let Some(reassignment) = self.reassignment.as_deref() {
-            let both: BTreeSet<&NodeId> = reassignment.target.iter().chain(&reassignment.original).collect();
-            if both != self.replicas.iter().collect() {
+            let original_and_target: BTreeSet<&NodeId> =
+                reassignment.target.iter().chain(&reassignment.original).collect();
+            if original_and_target != self.replicas.iter().collect() {
                 return Err("its replicas are not those before and after the reassignment");
             }
-            let distinct = |nodes: &[NodeId]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
+            let are_distinct = |nodes: &[NodeId]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
             let has_nodes = !reassignment.target.is_empty() && !reassignment.original.is_empty();
-            if !has_nodes || !distinct(&reassignment.target) || !distinct(&reassignment.original) {
+            if !has_nodes || !are_distinct(&reassignment.target) || !are_distinct(&reassignment.original) {
                 return Err("its reassignment names no nodes, or a node twice");
             }
         }
@@ -360,7 +366,7 @@ impl Partition {
 }
 
 /// Inserts a node into a sorted list, unless it is already there.
-pub(super) fn insert(nodes: &mut Vec<NodeId>, node: NodeId) {
+pub(super) fn insert_sorted(nodes: &mut Vec<NodeId>, node: NodeId) {
     if let Err(position) = nodes.binary_search(&node) {
         nodes.insert(position, node);
     }

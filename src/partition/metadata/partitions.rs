@@ -12,7 +12,12 @@ use crate::base::primitives::{to_u64, to_usize};
 
 impl Metadata {
     /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.
-    pub(super) fn change(&mut self, id: PartitionId, why: Why, change: impl FnOnce(&mut Partition)) {
+    pub(super) fn change_partition(
+        &mut self,
+        id: PartitionId,
+        cause: Why,
+        edit: impl FnOnce(&mut Partition),
+    ) {
         effort::spend(10);
         let Metadata { state, deltas, leaderless, moving, lagging, partitions_by_node, .. } = self;
         let nodes = &state.nodes;
@@ -27,10 +32,10 @@ impl Metadata {
         };
         let number = to_usize(id.number);
         let Some(partition) = topic.partitions.get_mut(number) else { return };
-        let before = partition.clone();
-        change(partition);
-        let may_have_lost = partition.finish(&before, &rules, why);
-        for node in before.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
+        let previous = partition.clone();
+        edit(partition);
+        let is_unclean_election = partition.complete_change(&previous, &rules, cause);
+        for node in previous.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
             if let Some(partitions) = partitions_by_node.get_mut(node) {
                 partitions.remove(&id);
                 if partitions.is_empty() {
@@ -38,10 +43,10 @@ impl Metadata {
                 }
             }
         }
-        for node in partition.replicas.iter().filter(|node| !before.replicas.contains(node)) {
+        for node in partition.replicas.iter().filter(|node| !previous.replicas.contains(node)) {
             partitions_by_node.entry(*node).or_default().insert(id);
         }
-        before.uncount_lagging(lagging);
+        previous.uncount_lagging(lagging);
         partition.count_lagging(lagging);
         match partition.reassignment {
             Some(_) => moving.insert(id),
@@ -52,18 +57,18 @@ impl Metadata {
             None => leaderless.insert(id),
         };
         deltas.push(Delta::Partition(id));
-        if may_have_lost {
+        if is_unclean_election {
             deltas.push(Delta::MayHaveLost(id));
         }
     }
 
     /// Updates the eligible replicas and the leader of a partition after a change outside of its record.
-    pub(super) fn reevaluate_partition(&mut self, id: PartitionId, why: Why) {
-        self.change(id, why, |_| ());
+    pub(super) fn reevaluate_partition(&mut self, id: PartitionId, cause: Why) {
+        self.change_partition(id, cause, |_| ());
     }
 
     /// Returns a partition if its record has this epoch.
-    fn record(&self, id: PartitionId, epoch: PartitionEpoch) -> Result<&Partition, Refusal> {
+    fn partition_at_epoch(&self, id: PartitionId, epoch: PartitionEpoch) -> Result<&Partition, Refusal> {
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
         if partition.epoch != epoch {
             return Err(Refusal::PartitionEpochStale { current: partition.epoch });
@@ -87,9 +92,9 @@ impl Metadata {
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
         let (id, epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
-                let total = self.partitions.saturating_add(assignments.len());
-                let refusal = Refusal::TooManyPartitions(to_u64(total));
-                return if total <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
+                let partition_count = self.partitions.saturating_add(assignments.len());
+                let refusal = Refusal::TooManyPartitions(to_u64(partition_count));
+                return if partition_count <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
             }
             Command::CancelReassignment { partition, epoch }
             | Command::StartReassignment { partition, epoch, .. } => (*partition, *epoch),
@@ -110,13 +115,14 @@ impl Metadata {
             | Command::FinishPlan { .. }
             | Command::SetFeatureLevel { .. } => return Ok(()),
         };
-        let partition = self.record(id, epoch)?;
+        let partition = self.partition_at_epoch(id, epoch)?;
         let Some(reassignment) = partition.reassignment.as_deref() else { return Ok(()) };
         let target = if let Command::StartReassignment { target, .. } = command { &target[..] } else { &[] };
-        let remaining: Vec<NodeId> = target.iter().chain(&reassignment.original).copied().collect();
+        let remaining_replicas: Vec<NodeId> = target.iter().chain(&reassignment.original).copied().collect();
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
-        let is_enough = partition.keeps_enough(&remaining, min_in_sync, |node| self.is_active(node));
-        if is_enough { Ok(()) } else { Err(Refusal::NoneInSync) }
+        let keeps_enough_copies =
+            partition.keeps_enough_copies(&remaining_replicas, min_in_sync, |node| self.is_active(node));
+        if keeps_enough_copies { Ok(()) } else { Err(Refusal::NoneInSync) }
     }
 
     pub(super) fn alter_all(&mut self, alterations: &[Alteration]) -> Outcome {
@@ -126,9 +132,9 @@ impl Metadata {
     pub(super) fn alter(&mut self, alteration: &Alteration) -> Result<Outcome, Refusal> {
         effort::spend(1);
         let Alteration { partition: id, leader, node_epoch, leader_epoch, epoch, .. } = *alteration;
-        let record = self.node(leader).ok_or(Refusal::NodeUnknown(leader))?;
-        if record.epoch != node_epoch {
-            return Err(Refusal::NodeEpochStale { node: leader, current: Some(record.epoch) });
+        let node_record = self.node(leader).ok_or(Refusal::NodeUnknown(leader))?;
+        if node_record.epoch != node_epoch {
+            return Err(Refusal::NodeEpochStale { node: leader, current: Some(node_record.epoch) });
         }
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
         if partition.leader != Some(leader) || partition.leader_epoch != leader_epoch {
@@ -142,22 +148,23 @@ impl Metadata {
             return Err(Refusal::NotInSync(leader));
         }
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
-        for (node, known) in &alteration.in_sync {
-            let session = self.node(*node).map(|record| record.epoch);
-            let is_valid_member =
-                partition.replicas.contains(node) && self.is_active(*node) && session == Some(*known);
+        for (node, known_session) in &alteration.in_sync {
+            let current_session = self.node(*node).map(|node_record| node_record.epoch);
+            let is_valid_member = partition.replicas.contains(node)
+                && self.is_active(*node)
+                && current_session == Some(*known_session);
             if !is_valid_member || (is_still_recovering && *node != leader) {
                 return Err(Refusal::NotInSync(*node));
             }
         }
         let in_sync: Vec<NodeId> = in_sync.into_iter().collect();
-        let recovers = partition.is_recovering && alteration.is_recovered;
-        if partition.in_sync == in_sync && !recovers && !alteration.voids_earlier {
+        let completes_recovery = partition.is_recovering && alteration.is_recovered;
+        if partition.in_sync == in_sync && !completes_recovery && !alteration.voids_earlier {
             return Ok(Outcome::Same);
         }
-        self.change(id, Why::Altered, |partition| {
+        self.change_partition(id, Why::Altered, |partition| {
             partition.in_sync = in_sync;
-            if recovers {
+            if completes_recovery {
                 partition.is_recovering = false;
             }
         });
@@ -170,7 +177,7 @@ impl Metadata {
         epoch: PartitionEpoch,
         election: Election,
     ) -> Result<Outcome, Refusal> {
-        let partition = self.record(id, epoch)?;
+        let partition = self.partition_at_epoch(id, epoch)?;
         let node = match election {
             // The preferred leader is the first replica.
             Election::Preferred => partition.replicas[0],
@@ -183,7 +190,7 @@ impl Metadata {
         if !partition.in_sync.contains(&node) || !self.is_active(node) {
             return Err(Refusal::NotEligible(node));
         }
-        self.change(id, Why::Elected, |partition| partition.leader = Some(node));
+        self.change_partition(id, Why::Elected, |partition| partition.leader = Some(node));
         Ok(Outcome::Changed)
     }
 
@@ -195,11 +202,11 @@ impl Metadata {
         if !partition.replicas.contains(&node) || !self.is_active(node) {
             return Err(Refusal::NotEligible(node));
         }
-        self.change(id, Why::Unclean, |partition| {
-            partition.lead_alone(node);
+        self.change_partition(id, Why::Unclean, |partition| {
+            partition.make_sole_leader(node);
             // Eligible replicas have records that the new leader lacks, so they are no longer eligible.
             for node in partition.eligible.clone() {
-                partition.doubt(node);
+                partition.mark_doubted(node);
             }
             partition.is_recovering = true;
         });
@@ -215,10 +222,10 @@ impl Metadata {
         epoch: PartitionEpoch,
         target: &[NodeId],
     ) -> Result<Outcome, Refusal> {
-        let partition = self.record(id, epoch)?;
+        let partition = self.partition_at_epoch(id, epoch)?;
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
-        let distinct: BTreeSet<&NodeId> = target.iter().collect();
-        if distinct.len() != target.len() || target.len() < usize::from(min_in_sync) {
+        let distinct_nodes: BTreeSet<&NodeId> = target.iter().collect();
+        if distinct_nodes.len() != target.len() || target.len() < usize::from(min_in_sync) {
             return Err(Refusal::Target(min_in_sync));
         }
         let original = match partition.reassignment.as_deref() {
@@ -239,13 +246,13 @@ impl Metadata {
         if partition.reassignment.is_none() && partition.replicas == target {
             return Ok(Outcome::Same);
         }
-        let outgoing = original.iter().filter(|node| !target.contains(node));
-        let replicas: Vec<NodeId> = target.iter().chain(outgoing).copied().collect();
+        let outgoing_replicas = original.iter().filter(|node| !target.contains(node));
+        let replicas: Vec<NodeId> = target.iter().chain(outgoing_replicas).copied().collect();
         if !partition.keeps_everything(&replicas) {
             return Err(Refusal::NoneInSync);
         }
         let target = target.to_vec();
-        self.change(id, Why::Reassigned, |partition| {
+        self.change_partition(id, Why::Reassigned, |partition| {
             partition.replicas = replicas;
             let is_same_set =
                 target.len() == original.len() && target.iter().all(|node| original.contains(node));
@@ -259,13 +266,13 @@ impl Metadata {
         id: PartitionId,
         epoch: PartitionEpoch,
     ) -> Result<Outcome, Refusal> {
-        let partition = self.record(id, epoch)?;
+        let partition = self.partition_at_epoch(id, epoch)?;
         let reassignment = partition.reassignment.as_deref().ok_or(Refusal::NotReassigning)?;
         if !partition.keeps_everything(&reassignment.original) {
             return Err(Refusal::NoneInSync);
         }
         let original = reassignment.original.clone();
-        self.change(id, Why::Reassigned, |partition| {
+        self.change_partition(id, Why::Reassigned, |partition| {
             partition.reassignment = None;
             partition.replicas = original;
         });

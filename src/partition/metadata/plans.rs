@@ -21,45 +21,45 @@ impl Metadata {
         changes: &[Change],
         is_last: bool,
     ) -> Result<Outcome, Refusal> {
-        let existing = match part {
-            PlanPart::First { last } => {
-                if let Some(active) = self.plan() {
-                    return Err(Refusal::PlanIsActive(active.id));
+        let continued_plan = match part {
+            PlanPart::First { last: expected_last_plan } => {
+                if let Some(active_plan) = self.plan() {
+                    return Err(Refusal::PlanIsActive(active_plan.id));
                 }
-                if last != self.state.last_plan {
+                if expected_last_plan != self.state.last_plan {
                     return Err(Refusal::PlanStale(self.state.last_plan));
                 }
                 None
             }
-            PlanPart::Further { plan, from } => {
-                let active = self.active(plan)?;
-                if active.is_complete || active.is_cancelled {
+            PlanPart::Further { plan, from: expected_count } => {
+                let active_plan = self.active_plan_mut(plan)?;
+                if active_plan.is_complete || active_plan.is_cancelled {
                     return Err(Refusal::PlanUnknown(plan));
                 }
-                let current = u32::try_from(active.changes.len()).expect("changes are bounded");
-                if current != from {
-                    return Err(Refusal::PlanPartStale(current));
+                let submitted_count = u32::try_from(active_plan.changes.len()).expect("changes are bounded");
+                if submitted_count != expected_count {
+                    return Err(Refusal::PlanPartStale(submitted_count));
                 }
-                Some(active)
+                Some(active_plan)
             }
         };
-        let before = existing.as_deref().map_or(&[][..], |active| &active.changes);
-        if before.len().saturating_add(changes.len()) > PARTITIONS_MAX {
+        let earlier_changes = continued_plan.as_deref().map_or(&[][..], |active_plan| &active_plan.changes);
+        if earlier_changes.len().saturating_add(changes.len()) > PARTITIONS_MAX {
             return Err(Refusal::PlanTooLarge);
         }
-        check_changes(before.last(), changes)?;
-        let id = existing.as_deref().map_or(index, |active| active.id);
-        let new = || ActivePlan { id, changes: Vec::new(), is_complete: false, is_cancelled: false };
-        let active = Arc::make_mut(self.state.plan.get_or_insert_with(|| Arc::new(new())));
-        active.changes.extend_from_slice(changes);
-        active.is_complete = is_last;
+        check_changes(earlier_changes.last(), changes)?;
+        let id = continued_plan.as_deref().map_or(index, |active_plan| active_plan.id);
+        let empty_plan = || ActivePlan { id, changes: Vec::new(), is_complete: false, is_cancelled: false };
+        let active_plan = Arc::make_mut(self.state.plan.get_or_insert_with(|| Arc::new(empty_plan())));
+        active_plan.changes.extend_from_slice(changes);
+        active_plan.is_complete = is_last;
         self.state.last_plan = Some(id);
         self.deltas.push(Delta::Plan);
         Ok(Outcome::Planned(id))
     }
 
     pub(super) fn cancel_plan(&mut self, id: PlanId) -> Result<Outcome, Refusal> {
-        let plan = self.active(id)?;
+        let plan = self.active_plan_mut(id)?;
         if plan.is_cancelled {
             return Ok(Outcome::Same);
         }
@@ -69,14 +69,14 @@ impl Metadata {
     }
 
     pub(super) fn finish_plan(&mut self, id: PlanId) -> Result<Outcome, Refusal> {
-        self.active(id)?;
+        self.active_plan_mut(id)?;
         self.state.plan = None;
         self.deltas.push(Delta::Plan);
         Ok(Outcome::Changed)
     }
 
     /// Returns the plan in progress if it has this ID.
-    fn active(&mut self, id: PlanId) -> Result<&mut ActivePlan, Refusal> {
+    fn active_plan_mut(&mut self, id: PlanId) -> Result<&mut ActivePlan, Refusal> {
         match &mut self.state.plan {
             Some(plan) if plan.id == id => Ok(Arc::make_mut(plan)),
             Some(_) | None => Err(Refusal::PlanUnknown(id)),
@@ -86,14 +86,15 @@ impl Metadata {
 
 /// Checks that the changes name each partition once, in ascending order, and with different replicas. Two changes of
 /// one partition could undo each other forever.
-fn check_changes<'a>(mut before: Option<&'a Change>, changes: &'a [Change]) -> Result<(), Refusal> {
+fn check_changes<'a>(mut previous_change: Option<&'a Change>, changes: &'a [Change]) -> Result<(), Refusal> {
     for change in changes {
-        let is_ordered = before.is_none_or(|before| before.partition < change.partition);
-        let distinct: BTreeSet<&NodeId> = change.to.iter().collect();
-        if !is_ordered || change.to.is_empty() || distinct.len() != change.to.len() {
+        let is_ordered =
+            previous_change.is_none_or(|previous_change| previous_change.partition < change.partition);
+        let distinct_nodes: BTreeSet<&NodeId> = change.to.iter().collect();
+        if !is_ordered || change.to.is_empty() || distinct_nodes.len() != change.to.len() {
             return Err(Refusal::PlanChange(change.partition));
         }
-        before = Some(change);
+        previous_change = Some(change);
     }
     Ok(())
 }

@@ -34,20 +34,20 @@ impl Partition {
 
     /// Keeps only the replica of `survivor`.
     ///
-    /// The epochs continue at the log index `at`. Each earlier epoch took a log entry, so none of them is higher. A
+    /// The epochs continue at the log index `recovery_index`. Each earlier epoch took a log entry, so none of them is higher. A
     /// client that knows one of them therefore accepts the new ones, even if a backup is restored twice.
-    fn keep_only(&mut self, at: LogIndex, survivor: NodeId) {
+    fn keep_only(&mut self, recovery_index: LogIndex, survivor: NodeId) {
         let holding = self.holding(survivor);
-        let leads_next = holding != Holding::Nothing;
+        let has_replica = holding != Holding::Nothing;
         *self = Partition {
             replicas: vec![survivor],
             reassignment: None,
             in_sync: Vec::new(),
-            eligible: if leads_next { vec![survivor] } else { Vec::new() },
+            eligible: if has_replica { vec![survivor] } else { Vec::new() },
             doubted: Vec::new(),
             leader: None,
-            leader_epoch: LeaderEpoch::new(at.value()),
-            epoch: PartitionEpoch::new(at.value()),
+            leader_epoch: LeaderEpoch::new(recovery_index.value()),
+            epoch: PartitionEpoch::new(recovery_index.value()),
             is_recovering: match holding {
                 Holding::Complete => self.is_recovering,
                 Holding::Partial => true,
@@ -66,8 +66,8 @@ impl Metadata {
         let mut state = core::mem::take(self).state;
         state.topics.retain(|topic, _| !copies.deleted.contains(topic));
         state.names.retain(|_, topic| !copies.deleted.contains(topic));
-        for (topic, record) in &mut state.topics {
-            for (number, partition) in (0..).zip(&mut Arc::make_mut(record).partitions) {
+        for (topic, topic_record) in &mut state.topics {
+            for (number, partition) in (0..).zip(&mut Arc::make_mut(topic_record).partitions) {
                 let id = PartitionId { topic: *topic, number };
                 let replicas = if copies.missing.contains(&id) { Vec::new() } else { vec![copies.node] };
                 let in_sync = if copies.partial.contains(&id) { Vec::new() } else { replicas.clone() };
@@ -78,19 +78,19 @@ impl Metadata {
                 };
             }
         }
-        *self = Metadata::index(state);
+        *self = Metadata::with_indexes(state);
     }
 
-    /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `at`.
-    pub(crate) fn keep_only(&mut self, at: LogIndex, survivor: NodeId, address: &PeerName) {
+    /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `recovery_index`.
+    pub(crate) fn keep_only(&mut self, recovery_index: LogIndex, survivor: NodeId, address: &PeerName) {
         let mut state = core::mem::take(self).state;
         // No disk, process or session has the default values, so the survivor must register before it leads.
-        let unregistered = NodeRecord {
+        let placeholder_record = NodeRecord {
             token: Token::default(),
             boot: BootId::default(),
             address: address.clone(),
             epoch: NodeEpoch::default(),
-            changed: at,
+            changed: recovery_index,
             is_durable: true,
             state: NodeState::Fenced,
             reason: FenceReason::New,
@@ -102,13 +102,13 @@ impl Metadata {
         let mut survivor_record = state.nodes.remove(&survivor);
         if survivor_record.is_none() && !state.topics.is_empty() {
             // Each partition will list the survivor, and a replica needs a node record.
-            survivor_record = Some(unregistered);
+            survivor_record = Some(placeholder_record);
         }
         let reset = |record: NodeRecord| NodeRecord {
             // A restored data directory counts its starts from the beginning. So no process must look older than the
             // known one.
             boot: BootId::default(),
-            changed: at,
+            changed: recovery_index,
             // There is no other copy. So its records must not be doubted because a process has ended.
             is_durable: true,
             state: NodeState::Fenced,
@@ -122,10 +122,10 @@ impl Metadata {
         }
         for topic in state.topics.values_mut() {
             for partition in &mut Arc::make_mut(topic).partitions {
-                partition.keep_only(at, survivor);
+                partition.keep_only(recovery_index, survivor);
             }
         }
         state.plan = None;
-        *self = Metadata::index(state);
+        *self = Metadata::with_indexes(state);
     }
 }

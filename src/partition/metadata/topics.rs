@@ -17,10 +17,10 @@ const NAME_BYTES_MAX: usize = 249;
 
 impl TopicSpec {
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let is_allowed_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let is_dots = self.name == "." || self.name == "..";
-        let fits = (1..=NAME_BYTES_MAX).contains(&self.name.len());
-        if !fits || is_dots || !self.name.bytes().all(allowed) {
+        let has_valid_length = (1..=NAME_BYTES_MAX).contains(&self.name.len());
+        if !has_valid_length || is_dots || !self.name.bytes().all(is_allowed_byte) {
             return Err(Refusal::TopicName(self.name.clone()));
         }
         if self.min_in_sync == 0 || self.min_in_sync > self.replicas {
@@ -47,23 +47,23 @@ impl Metadata {
         let topic = Topic { spec: spec.clone(), version: 1, partitions: Vec::new() };
         self.state.topics.insert(id, Arc::new(topic));
         self.state.names.insert(spec.name.clone(), id);
-        self.append(id, assignments);
+        self.append_partitions(id, assignments);
         Ok(Outcome::Created(id))
     }
 
     pub(super) fn add_partitions(
         &mut self,
         id: TopicId,
-        from: u32,
+        expected_count: u32,
         assignments: &[Vec<NodeId>],
     ) -> Result<Outcome, Refusal> {
         let topic = self.topic(id).ok_or(Refusal::TopicUnknown(id))?;
-        let current = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
-        if current != from {
-            return Err(Refusal::PartitionCountStale { current });
+        let partition_count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
+        if partition_count != expected_count {
+            return Err(Refusal::PartitionCountStale { current: partition_count });
         }
         self.check_assignments(topic.spec.replicas, assignments)?;
-        self.append(id, assignments);
+        self.append_partitions(id, assignments);
         Ok(Outcome::Changed)
     }
 
@@ -93,13 +93,13 @@ impl Metadata {
     pub(super) fn configure_topic(
         &mut self,
         id: TopicId,
-        version: u32,
+        expected_version: u32,
         min_in_sync: Option<u16>,
         recovery: Option<Recovery>,
         retention: Option<Retention>,
     ) -> Result<Outcome, Refusal> {
         let topic = self.state.topics.get_mut(&id).ok_or(Refusal::TopicUnknown(id))?;
-        if topic.version != version {
+        if topic.version != expected_version {
             return Err(Refusal::TopicVersionStale { current: topic.version });
         }
         let mut spec = topic.spec.clone();
@@ -110,15 +110,15 @@ impl Metadata {
         if spec == topic.spec {
             return Ok(Outcome::Same);
         }
-        let is_min_new = spec.min_in_sync != topic.spec.min_in_sync;
-        let count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
+        let has_min_in_sync_changed = spec.min_in_sync != topic.spec.min_in_sync;
+        let partition_count = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
         let topic = Arc::make_mut(topic);
         topic.spec = spec;
         topic.version = topic.version.wrapping_add(1);
         self.deltas.push(Delta::Topic(id));
-        for number in 0..count {
+        for number in 0..partition_count {
             let partition_id = PartitionId { topic: id, number };
-            if is_min_new || self.leaderless.contains(&partition_id) {
+            if has_min_in_sync_changed || self.leaderless.contains(&partition_id) {
                 // Eligible replicas stay eligible while too few are in sync, also by the new minimum: nothing was
                 // committed without them. (KIP-966 removes them, since there the minimum is not in the log.)
                 self.reevaluate_partition(partition_id, Why::Configured);
@@ -167,8 +167,8 @@ impl Metadata {
     }
 
     /// Returns how many of the replicas of a new partition may be on inactive nodes: a minority.
-    pub(crate) fn inactive_max(&self, replicas: u16) -> usize {
-        let largest_minority = usize::from(replicas.saturating_sub(1) / 2);
+    pub(crate) fn inactive_max(&self, replication_factor: u16) -> usize {
+        let largest_minority = usize::from(replication_factor.saturating_sub(1) / 2);
         if self.feature_level() < INACTIVE_REPLICAS { 0 } else { largest_minority }
     }
 
@@ -178,27 +178,28 @@ impl Metadata {
             .is_some_and(|record| record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS)
     }
 
-    /// Checks that each assignment has `replicas` different nodes, and that enough of them are active.
-    fn check_assignments(&self, replicas: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
+    /// Checks that each assignment has `replication_factor` different nodes, and that enough of them are active.
+    fn check_assignments(&self, replication_factor: u16, assignments: &[Vec<NodeId>]) -> Result<(), Refusal> {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
         }
-        let total = self.partitions.saturating_add(assignments.len());
-        if total > PARTITIONS_MAX {
-            return Err(Refusal::TooManyPartitions(to_u64(total)));
+        let partition_count = self.partitions.saturating_add(assignments.len());
+        if partition_count > PARTITIONS_MAX {
+            return Err(Refusal::TooManyPartitions(to_u64(partition_count)));
         }
         for (number, assignment) in (0..).zip(assignments) {
-            let distinct: BTreeSet<&NodeId> = assignment.iter().collect();
-            if distinct.len() != assignment.len() || assignment.len() != usize::from(replicas) {
-                return Err(Refusal::Assignment { number, replicas });
+            let distinct_nodes: BTreeSet<&NodeId> = assignment.iter().collect();
+            if distinct_nodes.len() != assignment.len() || assignment.len() != usize::from(replication_factor)
+            {
+                return Err(Refusal::Assignment { number, replicas: replication_factor });
             }
-            let mut inactive = 0;
+            let mut inactive_count = 0;
             for node in assignment {
                 self.node(*node).ok_or(Refusal::NodeUnknown(*node))?;
                 if !self.is_active(*node) {
-                    inactive += 1;
+                    inactive_count += 1;
                 }
-                if self.refuses_replicas(*node) || inactive > self.inactive_max(replicas) {
+                if self.refuses_replicas(*node) || inactive_count > self.inactive_max(replication_factor) {
                     return Err(Refusal::NodeIsNotActive(*node));
                 }
             }
@@ -207,18 +208,18 @@ impl Metadata {
     }
 
     /// Appends one partition for each assignment. Only replicas on active nodes begin in the ISR.
-    fn append(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
-        let new = |assignment: &Vec<NodeId>| {
+    fn append_partitions(&mut self, id: TopicId, assignments: &[Vec<NodeId>]) {
+        let new_partition = |assignment: &Vec<NodeId>| {
             let mut partition = Partition::new(assignment);
             partition.in_sync.retain(|node| self.is_active(*node));
             partition.leader = assignment.iter().copied().find(|node| self.is_active(*node));
             partition
         };
-        let partitions: Vec<Partition> = assignments.iter().map(new).collect();
+        let partitions: Vec<Partition> = assignments.iter().map(new_partition).collect();
         let topic = self.state.topics.get_mut(&id).expect("the caller has found or created the topic");
         let topic = Arc::make_mut(topic);
-        let first = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
-        for (number, partition) in (first..).zip(partitions) {
+        let first_number = u32::try_from(topic.partitions.len()).expect("partitions are bounded");
+        for (number, partition) in (first_number..).zip(partitions) {
             effort::spend(10);
             for node in &partition.replicas {
                 self.partitions_by_node.entry(*node).or_default().insert(PartitionId { topic: id, number });

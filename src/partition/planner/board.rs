@@ -46,7 +46,7 @@ pub(super) struct Rack {
     /// Nodes that take replicas.
     pub(super) recipients: Vec<u32>,
     /// Number of nodes, including those that only keep their replicas.
-    pub(super) nodes: u32,
+    pub(super) node_count: u32,
 }
 
 /// A partition. Its slots are a range of [`Board::slots`].
@@ -57,10 +57,10 @@ pub(super) struct Row {
     pub(super) key: u64,
     /// Index of its topic among the topics of the plan.
     pub(super) topic: u32,
-    pub(super) first: u32,
-    pub(super) end: u32,
+    pub(super) slots_start: u32,
+    pub(super) slots_end: u32,
     /// Current replicas: a range of `Board::current`.
-    current_first: u32,
+    current_start: u32,
     current_end: u32,
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
@@ -71,16 +71,16 @@ pub(super) struct Row {
 impl Row {
     /// Returns the indexes of its slots in [`Board::slots`].
     pub(super) fn slot_range(&self) -> Range<usize> {
-        to_usize(self.first)..to_usize(self.end)
+        to_usize(self.slots_start)..to_usize(self.slots_end)
     }
 
     pub(super) fn slot_count(&self) -> u32 {
-        self.end - self.first
+        self.slots_end - self.slots_start
     }
 
     /// Returns the indexes of its current replicas in `Board::current`.
     fn current_range(&self) -> Range<usize> {
-        to_usize(self.current_first)..to_usize(self.current_end)
+        to_usize(self.current_start)..to_usize(self.current_end)
     }
 }
 
@@ -115,9 +115,9 @@ pub(super) struct Board<'a> {
 impl<'a> Board<'a> {
     pub(super) fn new(nodes: &[PlanNode], placements: &'a [Placement]) -> Result<Board<'a>, PlanError> {
         let (node_entries, racks) = index_nodes(nodes)?;
-        let mut order: Vec<usize> = (0..placements.len()).collect();
+        let mut source_order: Vec<usize> = (0..placements.len()).collect();
         if !placements.is_sorted_by_key(|placement| placement.partition) {
-            order.sort_by_key(|position| placements[*position].partition);
+            source_order.sort_by_key(|source| placements[*source].partition);
         }
         let zeros = || vec![0; node_entries.len()];
         let mut board = Board {
@@ -137,30 +137,33 @@ impl<'a> Board<'a> {
             racks,
             placements,
         };
-        board.read(&order)?;
-        board.lay_out()?;
+        board.read_current_replicas(&source_order)?;
+        board.create_slots()?;
         Ok(board)
     }
 
     /// Reads the current replicas of all partitions.
-    fn read(&mut self, order: &[usize]) -> Result<(), PlanError> {
-        let lookup = Lookup::new(&self.node_entries);
-        let mut caps = SortedMap::new();
-        let mut before: Option<PartitionId> = None;
-        let mut topic = 0;
-        for source in order.iter().copied() {
+    fn read_current_replicas(&mut self, source_order: &[usize]) -> Result<(), PlanError> {
+        let lookup = NodeIndex::new(&self.node_entries);
+        let mut rack_cap_by_factor = SortedMap::new();
+        let mut previous_partition: Option<PartitionId> = None;
+        let mut topic_index = 0;
+        for source in source_order.iter().copied() {
             let Placement { partition, key, factor, replicas } = &self.placements[source];
-            if before == Some(*partition) {
+            if previous_partition == Some(*partition) {
                 return Err(PlanError::PartitionTwice(*partition));
             }
             if *factor == 0 {
                 return Err(PlanError::Factorless(*partition));
             }
-            if before.is_some_and(|before| before.topic != partition.topic) {
-                topic += 1;
+            if previous_partition
+                .is_some_and(|previous_partition| previous_partition.topic != partition.topic)
+            {
+                topic_index += 1;
             }
-            before = Some(*partition);
-            let rack_cap = *caps.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
+            previous_partition = Some(*partition);
+            let rack_cap =
+                *rack_cap_by_factor.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
             let current_first = to_index(self.current.len())?;
             for replica in replicas {
                 let node = lookup.find(*replica);
@@ -173,10 +176,10 @@ impl<'a> Board<'a> {
             self.rows.push(Row {
                 source,
                 key: *key,
-                topic,
-                first: 0,
-                end: 0,
-                current_first,
+                topic: topic_index,
+                slots_start: 0,
+                slots_end: 0,
+                current_start: current_first,
                 current_end,
                 rack_cap,
                 shortfall: 0,
@@ -186,32 +189,32 @@ impl<'a> Board<'a> {
     }
 
     /// Creates the slots of each partition: first the replicas that may stay, in their order, then the empty slots.
-    fn lay_out(&mut self) -> Result<(), PlanError> {
-        let recipients: usize = self.racks.iter().map(|rack| rack.recipients.len()).sum();
-        for number in 0..self.rows.len() {
-            let start = self.slots.len();
-            self.rows[number].first = to_index(start)?;
-            for position in self.rows[number].current_range() {
+    fn create_slots(&mut self) -> Result<(), PlanError> {
+        let recipient_count: usize = self.racks.iter().map(|rack| rack.recipients.len()).sum();
+        for row_index in 0..self.rows.len() {
+            let first_slot = self.slots.len();
+            self.rows[row_index].slots_start = to_index(first_slot)?;
+            for position in self.rows[row_index].current_range() {
                 let node = self.current[position];
-                let stays =
+                let may_stay =
                     node != NO_NODE && self.node_entries[to_usize(node)].state != PlanNodeState::Leaves;
-                if stays && !self.slots[start..].contains(&node) {
+                if may_stay && !self.slots[first_slot..].contains(&node) {
                     self.slots.push(node);
                 }
             }
-            self.drop_surplus(number);
-            let kept = self.slots.len() - start;
+            self.drop_surplus(row_index);
+            let kept_count = self.slots.len() - first_slot;
             let unavailable_count =
-                self.slots[start..].iter().filter(|node| !self.accepts_replicas(**node)).count();
-            let factor = self.factor(&self.rows[number]);
+                self.slots[first_slot..].iter().filter(|node| !self.accepts_replicas(**node)).count();
+            let factor = self.factor(&self.rows[row_index]);
             // A replica needs a node that takes replicas, or an unavailable one that has it already.
-            let possible = factor.min(recipients + unavailable_count).max(kept);
-            self.slots.resize(start + possible, NO_NODE);
-            let row = &mut self.rows[number];
-            row.shortfall = u32::try_from(factor - possible).expect("at most the factor");
-            row.end = to_index(self.slots.len())?;
-            self.vacancies += to_u64(possible - kept);
-            for slot in start..start + kept {
+            let slot_count = factor.min(recipient_count + unavailable_count).max(kept_count);
+            self.slots.resize(first_slot + slot_count, NO_NODE);
+            let row = &mut self.rows[row_index];
+            row.shortfall = u32::try_from(factor - slot_count).expect("at most the factor");
+            row.slots_end = to_index(self.slots.len())?;
+            self.vacancies += to_u64(slot_count - kept_count);
+            for slot in first_slot..first_slot + kept_count {
                 self.load[to_usize(self.slots[slot])] += 1;
             }
         }
@@ -226,28 +229,28 @@ impl<'a> Board<'a> {
     /// factor. The slots of the row must be the last ones.
     ///
     /// It drops replicas from racks with too many first, then from unavailable nodes, then from the fullest node.
-    fn drop_surplus(&mut self, number: usize) {
+    fn drop_surplus(&mut self, row_index: usize) {
         loop {
-            let row = &self.rows[number];
-            let slots = &self.slots[to_usize(row.first)..];
+            let row = &self.rows[row_index];
+            let slots = &self.slots[to_usize(row.slots_start)..];
             let has_surplus = slots.len() > self.factor(row);
-            let in_excess = |node: u32| {
+            let exceeds_rack_cap = |node: u32| {
                 let rack = self.rack_of(node);
                 self.accepts_replicas(node) && self.count_in_rack(slots, rack) > self.cap_in(row, rack)
             };
-            let candidates = slots.iter().copied().filter(|node| has_surplus || in_excess(*node));
-            let worst = candidates.max_by(|a, b| {
-                let excess = in_excess(*a).cmp(&in_excess(*b));
-                let unavailability = (!self.accepts_replicas(*a)).cmp(&!self.accepts_replicas(*b));
-                excess.then(unavailability).then_with(|| self.compare_load(row, *a, *b))
+            let candidates = slots.iter().copied().filter(|node| has_surplus || exceeds_rack_cap(*node));
+            let dropped_node = candidates.max_by(|a, b| {
+                let by_rack_excess = exceeds_rack_cap(*a).cmp(&exceeds_rack_cap(*b));
+                let by_unavailability = (!self.accepts_replicas(*a)).cmp(&!self.accepts_replicas(*b));
+                by_rack_excess.then(by_unavailability).then_with(|| self.compare_load(row, *a, *b))
             });
-            let Some(worst) = worst else { return };
-            let position = slots.iter().position(|node| *node == worst).expect("it was found there");
-            let slot = to_usize(row.first) + position;
+            let Some(dropped_node) = dropped_node else { return };
+            let position = slots.iter().position(|node| *node == dropped_node).expect("it was found there");
+            let slot = to_usize(row.slots_start) + position;
             self.slots.remove(slot);
-            self.current_load[to_usize(worst)] -= 1;
-            if self.accepts_replicas(worst) {
-                self.dropped.push(DroppedReplica { row_index: number, node: worst });
+            self.current_load[to_usize(dropped_node)] -= 1;
+            if self.accepts_replicas(dropped_node) {
+                self.dropped.push(DroppedReplica { row_index, node: dropped_node });
             }
         }
     }
@@ -256,12 +259,15 @@ impl<'a> Board<'a> {
     /// score for the row is greater.
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         // Multiplying by the weight of the other node compares `load / weight` without a division.
-        let fullness = |node: u32, other: u32| {
+        let scaled_load = |node: u32, other: u32| {
             u128::from(self.current_load[to_usize(node)])
                 * u128::from(self.node_entries[to_usize(other)].weight)
         };
         let score = |node: u32| hash::score(row.key, self.node_entries[to_usize(node)].hash);
-        fullness(a, b).cmp(&fullness(b, a)).then_with(|| score(b).cmp(&score(a))).then_with(|| a.cmp(&b))
+        scaled_load(a, b)
+            .cmp(&scaled_load(b, a))
+            .then_with(|| score(b).cmp(&score(a)))
+            .then_with(|| a.cmp(&b))
     }
 
     pub(super) fn accepts_replicas(&self, node: u32) -> bool {
@@ -292,8 +298,8 @@ impl<'a> Board<'a> {
 
     /// Returns how many of these slots are in a rack.
     pub(super) fn count_in_rack(&self, slots: &[u32], rack: usize) -> u32 {
-        let inside = |node: &&u32| **node != NO_NODE && self.rack_of(**node) == rack;
-        u32::try_from(slots.iter().filter(inside).count()).expect("at most the factor")
+        let is_in_rack = |node: &&u32| **node != NO_NODE && self.rack_of(**node) == rack;
+        u32::try_from(slots.iter().filter(is_in_rack).count()).expect("at most the factor")
     }
 
     /// Returns whether a replica of a row may move to `rack` from node `leaving`, which is `NO_NODE` for a new replica.
@@ -309,9 +315,9 @@ impl<'a> Board<'a> {
 
     /// Puts another node into a slot.
     pub(super) fn put(&mut self, slot: usize, node: u32) {
-        let before = core::mem::replace(&mut self.slots[slot], node);
-        if before != NO_NODE {
-            self.load[to_usize(before)] -= 1;
+        let previous_node = core::mem::replace(&mut self.slots[slot], node);
+        if previous_node != NO_NODE {
+            self.load[to_usize(previous_node)] -= 1;
         }
         if node != NO_NODE {
             self.load[to_usize(node)] += 1;
@@ -319,22 +325,22 @@ impl<'a> Board<'a> {
     }
 
     /// Replaces `from` by `to` in a row.
-    pub(super) fn replace(&mut self, row: usize, from: u32, to: u32) {
-        let first = to_usize(self.rows[row].first);
-        let position = self.slots_of(&self.rows[row]).iter().position(|node| *node == from);
-        self.put(first + position.expect("the node is in the row"), to);
+    pub(super) fn replace(&mut self, row_index: usize, from: u32, to: u32) {
+        let first_slot = to_usize(self.rows[row_index].slots_start);
+        let position = self.slots_of(&self.rows[row_index]).iter().position(|node| *node == from);
+        self.put(first_slot + position.expect("the node is in the row"), to);
     }
 
     /// Returns how many dropped replicas are back on their node, because there was no better place.
-    pub(super) fn restored(&self) -> usize {
+    pub(super) fn restored_count(&self) -> usize {
         let is_back =
             |replica: &&DroppedReplica| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
         self.dropped.iter().filter(is_back).count()
     }
 
     /// Returns whether a replica of a row was dropped although another one could have been dropped instead.
-    pub(super) fn has_dropped(&self, number: usize) -> bool {
-        self.dropped.binary_search_by_key(&number, |replica| replica.row_index).is_ok()
+    pub(super) fn has_dropped(&self, row_index: usize) -> bool {
+        self.dropped.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
     }
 
     /// Restores the current order in rows with a dropped replica that is back on its node: such a row has not changed.
@@ -361,14 +367,14 @@ impl<'a> Board<'a> {
 
     /// Returns the number of replicas that must be copied to nodes that do not have them.
     pub(super) fn moves(&self) -> u64 {
-        let copies = |row: &Row| {
+        let copy_count = |row: &Row| {
             if self.slots_of(row) == self.current_of(row) {
                 return 0;
             }
-            let new = |node: &&u32| **node != NO_NODE && !self.had_replica(row, **node);
-            self.slots_of(row).iter().filter(new).count()
+            let is_new_replica = |node: &&u32| **node != NO_NODE && !self.had_replica(row, **node);
+            self.slots_of(row).iter().filter(is_new_replica).count()
         };
-        self.rows.iter().map(|row| to_u64(copies(row))).sum()
+        self.rows.iter().map(|row| to_u64(copy_count(row))).sum()
     }
 
     pub(super) fn partition(&self, row: &Row) -> PartitionId {
@@ -377,20 +383,20 @@ impl<'a> Board<'a> {
 
     /// Returns the partitions that differ from their current state.
     pub(super) fn changes(&self) -> Vec<Change> {
-        let change = |row: &Row| {
-            let assigned = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
+        let change_of = |row: &Row| {
+            let planned_nodes = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
             let current = self.current_of(row);
             // The order of the replicas after the first one has no meaning.
-            let is_same = current.first().copied() == assigned().next()
-                && current.len() == assigned().count()
-                && assigned().all(|node| current.contains(&node));
+            let is_same = current.first().copied() == planned_nodes().next()
+                && current.len() == planned_nodes().count()
+                && planned_nodes().all(|node| current.contains(&node));
             (!is_same).then(|| Change {
                 partition: self.placements[row.source].partition,
                 from: self.placements[row.source].replicas.clone(),
-                to: assigned().map(|node| self.node_entries[to_usize(node)].id).collect(),
+                to: planned_nodes().map(|node| self.node_entries[to_usize(node)].id).collect(),
             })
         };
-        self.rows.iter().filter_map(change).collect()
+        self.rows.iter().filter_map(change_of).collect()
     }
 }
 
@@ -402,26 +408,26 @@ fn to_index(length: usize) -> Result<u32, PlanError> {
 fn rack_cap(racks: &[Rack], factor: u16) -> u32 {
     let (pseudo_rack, real_racks) = racks.split_last().expect("the pseudo-rack is always there");
     let is_sufficient = |cap: &u32| {
-        let replicas_in_racks: u64 = real_racks.iter().map(|rack| u64::from(rack.nodes.min(*cap))).sum();
-        replicas_in_racks + u64::from(pseudo_rack.nodes) >= u64::from(factor)
+        let replicas_in_racks: u64 = real_racks.iter().map(|rack| u64::from(rack.node_count.min(*cap))).sum();
+        replicas_in_racks + u64::from(pseudo_rack.node_count) >= u64::from(factor)
     };
     let cap_max = u32::from(factor);
     (1..cap_max).find(is_sufficient).unwrap_or(cap_max)
 }
 
 fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanError> {
-    let mut sorted: Vec<&PlanNode> = nodes.iter().collect();
-    sorted.sort_by_key(|node| node.id);
+    let mut sorted_nodes: Vec<&PlanNode> = nodes.iter().collect();
+    sorted_nodes.sort_by_key(|node| node.id);
     let rack_names: SortedMap<&str, ()> =
         nodes.iter().filter_map(|node| node.rack.as_deref()).map(|name| (name, ())).collect();
-    let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), nodes: 0 };
+    let empty_rack = |name: &str| Rack { hash: hash::node(name), recipients: Vec::new(), node_count: 0 };
     let mut racks: Vec<Rack> = rack_names.keys().map(|name| empty_rack(name)).collect();
     let pseudo_rack = racks.len();
     racks.push(empty_rack(""));
     let rack_by_name: SortedMap<&str, usize> =
         rack_names.keys().enumerate().map(|(rack, name)| (*name, rack)).collect();
     let mut node_entries: Vec<NodeEntry> = Vec::with_capacity(nodes.len());
-    for node in sorted {
+    for node in sorted_nodes {
         if node_entries.last().is_some_and(|node_entry| node_entry.id == node.id) {
             return Err(PlanError::NodeTwice(node.id));
         }
@@ -430,7 +436,7 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
         }
         let rack = node.rack.as_deref().map_or(pseudo_rack, |name| rack_by_name[name]);
         if node.standing != PlanNodeState::Leaves {
-            racks[rack].nodes += 1;
+            racks[rack].node_count += 1;
         }
         if node.standing == PlanNodeState::Takes {
             racks[rack].recipients.push(u32::try_from(node_entries.len()).map_err(|_| PlanError::TooMany)?);
@@ -449,35 +455,35 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
 }
 
 /// Finds the number of a node by its ID.
-struct Lookup {
+struct NodeIndex {
     ids: Vec<NodeId>,
     /// Numbers by ID, with `NO_NODE` in the gaps: one access instead of a search. It is empty if the IDs are too sparse.
-    direct: Vec<u32>,
+    index_by_id: Vec<u32>,
 }
 
-impl Lookup {
+impl NodeIndex {
     /// Maximum ratio of the greatest ID to the number of nodes for which the direct table is used.
     const SPARSENESS_MAX: u64 = 8;
 
-    fn new(node_entries: &[NodeEntry]) -> Lookup {
+    fn new(node_entries: &[NodeEntry]) -> NodeIndex {
         let ids: Vec<NodeId> = node_entries.iter().map(|node_entry| node_entry.id).collect();
-        let greatest = ids.last().map_or(0, |id| id.value());
+        let greatest_id = ids.last().map_or(0, |id| id.value());
         let mut direct = Vec::new();
-        if greatest / Lookup::SPARSENESS_MAX <= to_u64(ids.len()) {
-            direct.resize(to_usize(greatest) + 1, NO_NODE);
-            for (id, number) in ids.iter().zip(0..) {
-                direct[to_usize(id.value())] = number;
+        if greatest_id / NodeIndex::SPARSENESS_MAX <= to_u64(ids.len()) {
+            direct.resize(to_usize(greatest_id) + 1, NO_NODE);
+            for (id, node_index) in ids.iter().zip(0..) {
+                direct[to_usize(id.value())] = node_index;
             }
         }
-        Lookup { ids, direct }
+        NodeIndex { ids, index_by_id: direct }
     }
 
     fn find(&self, node: NodeId) -> Option<u32> {
-        if self.direct.is_empty() {
+        if self.index_by_id.is_empty() {
             let position = self.ids.binary_search(&node).ok()?;
             return u32::try_from(position).ok();
         }
         let position = usize::try_from(node.value()).ok()?;
-        self.direct.get(position).copied().filter(|number| *number != NO_NODE)
+        self.index_by_id.get(position).copied().filter(|node_index| *node_index != NO_NODE)
     }
 }

@@ -90,7 +90,7 @@ impl InitialBalance {
     pub(super) fn of(board: &Board<'_>) -> InitialBalance {
         InitialBalance {
             replicas: highest_load(board, &board.load),
-            leaders: highest_load(board, &leaders::counts(board)),
+            leaders: highest_load(board, &leaders::leadership_counts(board)),
         }
     }
 }
@@ -111,16 +111,16 @@ pub(super) fn required_moves(board: &Board<'_>, quotas: &Quotas) -> u64 {
 
 /// Returns a lower bound on the moves of any plan that achieves as much. Each required move that was made has cost one,
 /// unless it put a replica back on its node.
-pub(super) fn lower_bound(board: &Board<'_>, quotas: &Quotas, required_before: u64) -> u64 {
-    let restored = to_u64(board.restored());
-    required_before.saturating_sub(required_moves(board, quotas) + restored)
+pub(super) fn lower_bound(board: &Board<'_>, quotas: &Quotas, required_moves_before: u64) -> u64 {
+    let restored_count = to_u64(board.restored_count());
+    required_moves_before.saturating_sub(required_moves(board, quotas) + restored_count)
 }
 
 impl Certificate {
     pub(super) fn of(
         board: &Board<'_>,
         quotas: &Quotas,
-        before: &InitialBalance,
+        initial_balance: &InitialBalance,
         moves_bound: u64,
         is_minimal: bool,
     ) -> Certificate {
@@ -128,10 +128,10 @@ impl Certificate {
             moves: board.moves(),
             moves_bound,
             proof: if is_minimal { Proof::Minimal } else { Proof::Bounded },
-            replicas_before: before.replicas,
+            replicas_before: initial_balance.replicas,
             replicas_after: highest_load(board, &board.load),
-            leaders_before: before.leaders,
-            leaders_after: highest_load(board, &leaders::counts(board)),
+            leaders_before: initial_balance.leaders,
+            leaders_after: highest_load(board, &leaders::leadership_counts(board)),
             unsatisfied: unsatisfied(board, quotas),
         }
     }
@@ -141,26 +141,26 @@ impl Certificate {
 fn highest_load(board: &Board<'_>, amounts: &[u64]) -> u64 {
     let recipients =
         || board.racks.iter().flat_map(|rack| rack.recipients.iter().map(|node| to_usize(*node)));
-    let total: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
-    let weights: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
-    let part = |node: usize| {
-        // The node's share is `total * weight / weights`. Both sides of the ratio are multiplied by `weights`.
-        let scaled_share = total * u128::from(board.node_entries[node].weight);
-        let scaled_amount = u128::from(amounts[node]) * weights;
+    let total_amount: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
+    let total_weight: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
+    let load_in_millionths = |node: usize| {
+        // The node's share is `total * weight / weights`. Both sides of the ratio are multiplied by `total_weight`.
+        let scaled_share = total_amount * u128::from(board.node_entries[node].weight);
+        let scaled_amount = u128::from(amounts[node]) * total_weight;
         scaled_amount * 1_000_000 / scaled_share.max(1)
     };
-    saturating_u64(recipients().map(part).max().unwrap_or(0))
+    saturating_u64(recipients().map(load_in_millionths).max().unwrap_or(0))
 }
 
 fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for row in &board.rows {
         let partition = board.partition(row);
         let slots = board.slots_of(row);
-        let empty = slots.iter().filter(|node| **node == NO_NODE).count();
-        let missing = row.shortfall + u32::try_from(empty).expect("at most the factor");
+        let vacancy_count = slots.iter().filter(|node| **node == NO_NODE).count();
+        let missing = row.shortfall + u32::try_from(vacancy_count).expect("at most the factor");
         if missing > 0 {
-            found.push(Unsatisfied::Replicas { partition, missing });
+            violations.push(Unsatisfied::Replicas { partition, missing });
         }
         // A row whose slots all fit into one rack cannot break the cap. Checking it would cost as much as everything else.
         if row.rack_cap >= row.slot_count() {
@@ -173,7 +173,7 @@ fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
             // Report each rack once, at its first node.
             if replicas > allowed && board.count_in_rack(&slots[..position], rack) == 0 {
                 let node = board.node_entries[to_usize(*node)].id;
-                found.push(Unsatisfied::Rack { partition, node, replicas, allowed });
+                violations.push(Unsatisfied::Rack { partition, node, replicas, allowed });
             }
         }
     }
@@ -181,8 +181,8 @@ fn unsatisfied(board: &Board<'_>, quotas: &Quotas) -> Vec<Unsatisfied> {
         let replicas = board.load[node];
         let share = quotas.ceil[node];
         if replicas > share {
-            found.push(Unsatisfied::Balance { node: node_entry.id, replicas, share });
+            violations.push(Unsatisfied::Balance { node: node_entry.id, replicas, share });
         }
     }
-    found
+    violations
 }

@@ -27,7 +27,7 @@ pub(super) enum Step {
     /// A replica or the leadership of this row moves here from node `from`, or fills an empty slot if that is `NO_NODE`.
     Move { row: usize, from: u32 },
     /// The share of this node is rounded down, and that of node `up` is rounded up.
-    Round { up: u32 },
+    Round { rounded_up: u32 },
 }
 
 /// A path that the search found: its last node, and the step by which each node was reached.
@@ -39,16 +39,16 @@ pub(super) struct AugmentingPath {
 impl AugmentingPath {
     /// Returns the steps in reverse order, each with the node that it reaches.
     pub(super) fn backwards(&self) -> impl Iterator<Item = (u32, Step)> {
-        let mut at = self.end;
+        let mut next_node = self.end;
         core::iter::from_fn(move || {
-            if at == NO_NODE {
+            if next_node == NO_NODE {
                 return None;
             }
-            let node = at;
+            let node = next_node;
             let step = self.steps[to_usize(node)]?;
-            at = match step {
+            next_node = match step {
                 Step::Move { from, .. } => from,
-                Step::Round { up } => up,
+                Step::Round { rounded_up: up } => up,
             };
             Some((node, step))
         })
@@ -56,7 +56,7 @@ impl AugmentingPath {
 }
 
 /// State of a search: the nodes that were reached so far.
-pub(super) struct Reached<'a> {
+pub(super) struct Frontier<'a> {
     quotas: &'a Quotas,
     steps: Vec<Option<Step>>,
     queue: VecDeque<u32>,
@@ -66,13 +66,13 @@ pub(super) struct Reached<'a> {
     end: Option<u32>,
 }
 
-impl Reached<'_> {
+impl Frontier<'_> {
     /// Returns whether a path was found, so that the search can stop.
-    pub(super) fn is_done(&self) -> bool {
+    pub(super) fn has_found_path(&self) -> bool {
         self.end.is_some()
     }
 
-    pub(super) fn is_new(&self, node: u32) -> bool {
+    pub(super) fn is_unreached(&self, node: u32) -> bool {
         node != self.start && self.steps[to_usize(node)].is_none()
     }
 
@@ -85,21 +85,21 @@ impl Reached<'_> {
 
     /// Reaches other nodes by rounding.
     ///
-    /// If the share of `up` is rounded up, `up` can keep what it gets. Another node's share is then rounded down, and
+    /// If the share of `rounded_up_node` is rounded up, `rounded_up_node` can keep what it gets. Another node's share is then rounded down, and
     /// that node has one too many if it was at its quota.
-    fn by_rounding(&mut self, up: u32) {
+    fn reach_by_rounding(&mut self, rounded_up_node: u32) {
         let quotas = self.quotas;
-        for (other, (quota, floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.floor)) {
-            if quota > floor && self.is_new(other) {
-                self.reach(other, Step::Round { up });
-                self.queue.push_front(other);
+        for (other_node, (quota, floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.floor)) {
+            if quota > floor && self.is_unreached(other_node) {
+                self.reach(other_node, Step::Round { rounded_up: rounded_up_node });
+                self.queue.push_front(other_node);
             }
         }
     }
 
     /// Reaches `node` by a move of `row` from `from`.
-    pub(super) fn by_move(&mut self, node: u32, row: usize, from: u32) {
-        if self.is_new(node) {
+    pub(super) fn reach_by_move(&mut self, node: u32, row: usize, from: u32) {
+        if self.is_unreached(node) {
             self.reach(node, Step::Move { row, from });
             self.queue.push_back(node);
         }
@@ -108,37 +108,37 @@ impl Reached<'_> {
 
 /// Finds a shortest path to a node below its quota.
 ///
-/// The path begins at `start`, a node with too much. If `start` is `NO_NODE`, it begins at the nodes that `begin`
+/// The path begins at `start`, a node with too much. If `start` is `NO_NODE`, it begins at the nodes that `seed`
 /// reaches. `expand` reports the nodes to which a replica or leadership of a node could move.
 pub(super) fn search(
     quotas: &Quotas,
     start: u32,
-    begin: impl FnOnce(&mut Reached<'_>),
-    mut expand: impl FnMut(u32, &mut Reached<'_>),
+    seed: impl FnOnce(&mut Frontier<'_>),
+    mut expand: impl FnMut(u32, &mut Frontier<'_>),
 ) -> Option<AugmentingPath> {
     let steps = vec![None; quotas.amount.len()];
-    let mut reached = Reached { quotas, steps, queue: VecDeque::new(), start, end: None };
+    let mut frontier = Frontier { quotas, steps, queue: VecDeque::new(), start, end: None };
     // One rounding step reaches every node that rounding can reach, so a second one is useless.
     let mut has_rounded = false;
     if start != NO_NODE {
-        reached.queue.push_back(start);
+        frontier.queue.push_back(start);
     }
-    begin(&mut reached);
-    while reached.end.is_none() {
-        let node = reached.queue.pop_front()?;
+    seed(&mut frontier);
+    while frontier.end.is_none() {
+        let node = frontier.queue.pop_front()?;
         if !has_rounded && quotas.can_round_up(node) {
             has_rounded = true;
-            reached.by_rounding(node);
+            frontier.reach_by_rounding(node);
         }
-        expand(node, &mut reached);
+        expand(node, &mut frontier);
     }
-    reached.end.map(|end| AugmentingPath { end, steps: reached.steps })
+    frontier.end.map(|end| AugmentingPath { end, steps: frontier.steps })
 }
 
 /// Updates the quotas and amounts along a path. The caller moves the replicas or leaderships.
-pub(super) fn follow(quotas: &mut Quotas, path: &AugmentingPath) {
+pub(super) fn update_quotas(quotas: &mut Quotas, path: &AugmentingPath) {
     for (node, step) in path.backwards() {
-        if let Step::Round { up } = step {
+        if let Step::Round { rounded_up: up } = step {
             quotas.quota[to_usize(node)] -= 1;
             quotas.quota[to_usize(up)] += 1;
         }
@@ -155,27 +155,30 @@ pub(super) fn follow(quotas: &mut Quotas, path: &AugmentingPath) {
 
 /// Places by chains the replicas that no single move could place, as far as possible. The remaining missing replicas go
 /// to any node that may take them at all.
-pub(super) fn finish(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unplaced) {
+pub(super) fn place_by_chains(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unplaced) {
     if unplaced.vacancies.is_empty() && unplaced.overloaded.is_empty() {
         return;
     }
-    let mut rows_of = Rows::of(board);
-    let mut unfilled = Vec::new();
+    let mut rows_by_node = RowsByNode::of(board);
+    let mut unfilled_vacancies = Vec::new();
     for vacancy in unplaced.vacancies {
-        match find(board, quotas, &rows_of, PathStart::VacancyInRow(vacancy.row)) {
-            Some(path) => apply(board, quotas, &mut rows_of, &path),
-            None => unfilled.push(vacancy),
+        match find_replica_path(board, quotas, &rows_by_node, PathStart::VacancyInRow(vacancy.row)) {
+            Some(path) => apply_path(board, quotas, &mut rows_by_node, &path),
+            None => unfilled_vacancies.push(vacancy),
         }
     }
     for node in unplaced.overloaded {
         while quotas.is_overloaded(node) {
-            let Some(path) = find(board, quotas, &rows_of, PathStart::OverloadedNode(node)) else { break };
-            apply(board, quotas, &mut rows_of, &path);
+            let Some(path) = find_replica_path(board, quotas, &rows_by_node, PathStart::OverloadedNode(node))
+            else {
+                break;
+            };
+            apply_path(board, quotas, &mut rows_by_node, &path);
         }
     }
     // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
-    unfilled.sort_by_key(|vacancy| !board.has_dropped(vacancy.row));
-    for Vacancy { row, slot } in unfilled {
+    unfilled_vacancies.sort_by_key(|vacancy| !board.has_dropped(vacancy.row));
+    for Vacancy { row, slot } in unfilled_vacancies {
         if let Some(node) = fallback_node(board, quotas, row) {
             board.put(slot, node);
             quotas.amount[to_usize(node)] += 1;
@@ -184,17 +187,17 @@ pub(super) fn finish(board: &mut Board<'_>, quotas: &mut Quotas, unplaced: Unpla
 }
 
 /// The rows that have a replica on each node.
-struct Rows(Vec<Vec<usize>>);
+struct RowsByNode(Vec<Vec<usize>>);
 
-impl Rows {
-    fn of(board: &Board<'_>) -> Rows {
-        let mut rows = vec![Vec::new(); board.node_entries.len()];
-        for (number, row) in board.rows.iter().enumerate() {
+impl RowsByNode {
+    fn of(board: &Board<'_>) -> RowsByNode {
+        let mut rows_by_node = vec![Vec::new(); board.node_entries.len()];
+        for (row_index, row) in board.rows.iter().enumerate() {
             for node in board.slots_of(row).iter().filter(|node| **node != NO_NODE) {
-                rows[to_usize(*node)].push(number);
+                rows_by_node[to_usize(*node)].push(row_index);
             }
         }
-        Rows(rows)
+        RowsByNode(rows_by_node)
     }
 }
 
@@ -206,52 +209,62 @@ enum PathStart {
 }
 
 /// Finds a shortest chain of replica moves that ends at a node below its quota.
-fn find(board: &Board<'_>, quotas: &Quotas, rows: &Rows, start: PathStart) -> Option<AugmentingPath> {
+fn find_replica_path(
+    board: &Board<'_>,
+    quotas: &Quotas,
+    rows_by_node: &RowsByNode,
+    start: PathStart,
+) -> Option<AugmentingPath> {
     // Nodes that were not reached yet, by rack, so that none is examined repeatedly.
     let unreached_by_rack: RefCell<Vec<Vec<u32>>> =
         RefCell::new(board.racks.iter().map(|rack| rack.recipients.clone()).collect());
     // Reaches each node to which the replica of `row` on node `from` may move.
-    let offer = |row: usize, from: u32, reached: &mut Reached<'_>| {
+    let reach_by_moving = |row: usize, from: u32, frontier: &mut Frontier<'_>| {
         let slots = board.slots_of(&board.rows[row]);
-        for (rack, unreached) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
-            if !unreached.is_empty() && board.has_capacity(&board.rows[row], rack, from) {
-                unreached.retain(|node| {
-                    let stays = slots.contains(node);
-                    if !stays {
-                        reached.by_move(*node, row, from);
+        for (rack, unreached_nodes) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
+            if !unreached_nodes.is_empty() && board.has_capacity(&board.rows[row], rack, from) {
+                unreached_nodes.retain(|node| {
+                    let has_replica = slots.contains(node);
+                    if !has_replica {
+                        frontier.reach_by_move(*node, row, from);
                     }
-                    stays
+                    has_replica
                 });
             }
         }
     };
 
-    let expand = |node: u32, reached: &mut Reached<'_>| {
-        for row in &rows.0[to_usize(node)] {
-            if reached.is_done() {
+    let expand = |node: u32, frontier: &mut Frontier<'_>| {
+        for row in &rows_by_node.0[to_usize(node)] {
+            if frontier.has_found_path() {
                 return;
             }
-            offer(*row, node, reached);
+            reach_by_moving(*row, node, frontier);
         }
     };
     match start {
         PathStart::VacancyInRow(row) => {
-            search(quotas, NO_NODE, |reached| offer(row, NO_NODE, reached), expand)
+            search(quotas, NO_NODE, |frontier| reach_by_moving(row, NO_NODE, frontier), expand)
         }
         PathStart::OverloadedNode(node) => search(quotas, node, |_| (), expand),
     }
 }
 
-fn apply(board: &mut Board<'_>, quotas: &mut Quotas, rows: &mut Rows, path: &AugmentingPath) {
+fn apply_path(
+    board: &mut Board<'_>,
+    quotas: &mut Quotas,
+    rows_by_node: &mut RowsByNode,
+    path: &AugmentingPath,
+) {
     for (node, step) in path.backwards() {
         let Step::Move { row, from } = step else { continue };
         board.replace(row, from, node);
-        rows.0[to_usize(node)].push(row);
+        rows_by_node.0[to_usize(node)].push(row);
         if from != NO_NODE {
-            rows.0[to_usize(from)].retain(|other| *other != row);
+            rows_by_node.0[to_usize(from)].retain(|other_row| *other_row != row);
         }
     }
-    follow(quotas, path);
+    update_quotas(quotas, path);
 }
 
 /// Chooses a node for a replica that does not fit anywhere.
@@ -262,10 +275,10 @@ fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> 
     let row = &board.rows[row];
     let slots = board.slots_of(row);
     let recipients = board.racks.iter().flat_map(|rack| rack.recipients.iter().copied());
-    let is_free = |node: &u32| {
+    let can_take_replica = |node: &u32| {
         !slots.contains(node) && board.load[to_usize(*node)] < board.node_entries[to_usize(*node)].capacity
     };
-    recipients.filter(is_free).min_by_key(|node| {
+    recipients.filter(can_take_replica).min_by_key(|node| {
         let node_entry = &board.node_entries[to_usize(*node)];
         let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
         FallbackRank {

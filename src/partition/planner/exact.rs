@@ -34,57 +34,60 @@ struct Effect {
     row: usize,
     node: u32,
     /// Whether the node gets a replica. Otherwise it loses its replica.
-    adds: bool,
+    is_addition: bool,
 }
 
 /// Improves the plan as long as possible. Returns whether it is proven that no plan is better.
 pub(super) fn improve(board: &mut Board<'_>, quotas: &mut Quotas) -> bool {
-    let vertices = board.node_entries.len() + 1 + board.rows.len() * (1 + board.racks.len());
-    let mut relaxations = 0_usize;
+    let vertex_count = board.node_entries.len() + 1 + board.rows.len() * (1 + board.racks.len());
+    let mut relaxation_count = 0_usize;
     loop {
         // Upper limit on the number of arcs: one between each node and each row, and two for each vertex.
-        let max = 2 * vertices + board.rows.len().saturating_mul(board.node_entries.len());
-        relaxations = relaxations.saturating_add(vertices.saturating_mul(max));
-        if relaxations > RELAXATIONS_MAX {
+        let arc_count_max = 2 * vertex_count + board.rows.len().saturating_mul(board.node_entries.len());
+        relaxation_count = relaxation_count.saturating_add(vertex_count.saturating_mul(arc_count_max));
+        if relaxation_count > RELAXATIONS_MAX {
             return false;
         }
         let arcs = arcs(board, quotas);
-        let Some(cycle) = negative_cycle(vertices, &arcs) else { return true };
+        let Some(cycle) = negative_cycle(vertex_count, &arcs) else { return true };
         apply_cycle(board, quotas, &cycle);
     }
 }
 
 /// Numbers of the vertices: first the nodes, then the sink, the rows, and the racks of each row.
-struct Vertices {
-    nodes: usize,
-    rows: usize,
-    racks: usize,
+struct VertexNumbering {
+    node_count: usize,
+    row_count: usize,
+    rack_count: usize,
 }
 
-impl Vertices {
+impl VertexNumbering {
     fn sink(&self) -> usize {
-        self.nodes
+        self.node_count
     }
 
     fn row(&self, row: usize) -> usize {
-        self.nodes + 1 + row
+        self.node_count + 1 + row
     }
 
     fn rack(&self, row: usize, rack: usize) -> usize {
-        self.nodes + 1 + self.rows + row * self.racks + rack
+        self.node_count + 1 + self.row_count + row * self.rack_count + rack
     }
 }
 
 /// Builds the residual graph of the current plan.
 fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
-    let vertices =
-        Vertices { nodes: board.node_entries.len(), rows: board.rows.len(), racks: board.racks.len() };
+    let vertices = VertexNumbering {
+        node_count: board.node_entries.len(),
+        row_count: board.rows.len(),
+        rack_count: board.racks.len(),
+    };
     // A move costs 1. One unit of each kind of cost outweighs all units of the kind before it, except that a missing
     // replica counts as sixteen violations.
     let slot_bound = i64::try_from(board.slots.len()).expect("bounded") + 1;
-    let unbalanced = 4 * slot_bound;
-    let broken = 16 * slot_bound * slot_bound;
-    let missing = 16 * broken;
+    let imbalance_cost = 4 * slot_bound;
+    let violation_cost = 16 * slot_bound * slot_bound;
+    let vacancy_cost = 16 * violation_cost;
     let mut arcs = Vec::new();
     for (node, node_entry) in board.node_entries.iter().enumerate() {
         if node_entry.state != PlanNodeState::Takes {
@@ -93,13 +96,13 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
         // Cost of one more replica on the node, if it has `amount`.
         let marginal_cost = |amount: u64| {
             if amount < quotas.floor[node] {
-                -unbalanced
+                -imbalance_cost
             } else if amount >= node_entry.capacity {
-                broken
+                violation_cost
             } else if amount < quotas.ceil[node] {
                 0
             } else {
-                unbalanced
+                imbalance_cost
             }
         };
         let amount = quotas.amount[node];
@@ -116,19 +119,19 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
             });
         }
     }
-    for (number, row) in board.rows.iter().enumerate() {
+    for (row_index, row) in board.rows.iter().enumerate() {
         let slots = board.slots_of(row);
-        let row_vertex = vertices.row(number);
+        let row_vertex = vertices.row(row_index);
         let sink = vertices.sink();
-        arcs.push(Arc { from: row_vertex, to: sink, cost: missing, effect: None });
+        arcs.push(Arc { from: row_vertex, to: sink, cost: vacancy_cost, effect: None });
         if slots.contains(&NO_NODE) {
-            arcs.push(Arc { from: sink, to: row_vertex, cost: -missing, effect: None });
+            arcs.push(Arc { from: sink, to: row_vertex, cost: -vacancy_cost, effect: None });
         }
         for (rack, Rack { recipients, .. }) in board.racks.iter().enumerate() {
             let replicas_in_rack = board.count_in_rack(slots, rack);
             let has_movable_replica = slots.iter().any(|node| recipients.contains(node));
-            let marginal_cost = |count: u32| if count < board.cap_in(row, rack) { 0 } else { broken };
-            let rack_vertex = vertices.rack(number, rack);
+            let marginal_cost = |count: u32| if count < board.cap_in(row, rack) { 0 } else { violation_cost };
+            let rack_vertex = vertices.rack(row_index, rack);
             let cost = marginal_cost(replicas_in_rack);
             arcs.push(Arc { from: row_vertex, to: rack_vertex, cost, effect: None });
             if has_movable_replica {
@@ -138,7 +141,7 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
             for node in recipients {
                 let move_cost = i64::from(!board.had_replica(row, *node));
                 let has_replica = slots.contains(node);
-                let effect = Some(Effect { row: number, node: *node, adds: !has_replica });
+                let effect = Some(Effect { row: row_index, node: *node, is_addition: !has_replica });
                 arcs.push(if has_replica {
                     Arc { from: to_usize(*node), to: rack_vertex, cost: -move_cost, effect }
                 } else {
@@ -151,35 +154,35 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
 }
 
 /// Finds a cycle of arcs with a negative total cost.
-fn negative_cycle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
-    let mut distance = vec![0_i64; vertices];
-    let mut last: Vec<Option<usize>> = vec![None; vertices];
-    let mut changed = None;
-    for _ in 0..vertices {
-        changed = None;
-        for (number, arc) in arcs.iter().enumerate() {
-            let through = distance[arc.from] + arc.cost;
-            if through < distance[arc.to] {
-                distance[arc.to] = through;
-                last[arc.to] = Some(number);
-                changed = Some(arc.to);
+fn negative_cycle(vertex_count: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
+    let mut distance = vec![0_i64; vertex_count];
+    let mut incoming_arc: Vec<Option<usize>> = vec![None; vertex_count];
+    let mut last_relaxed = None;
+    for _ in 0..vertex_count {
+        last_relaxed = None;
+        for (arc_index, arc) in arcs.iter().enumerate() {
+            let distance_via_arc = distance[arc.from] + arc.cost;
+            if distance_via_arc < distance[arc.to] {
+                distance[arc.to] = distance_via_arc;
+                incoming_arc[arc.to] = Some(arc_index);
+                last_relaxed = Some(arc.to);
             }
         }
         // A pass without a change proves that there is no negative cycle.
-        changed?;
+        last_relaxed?;
     }
     // Going back as many steps as there are vertices, from a vertex that still changes, always ends on the cycle.
-    let predecessor_arc = |vertex: usize| arcs[last[vertex].expect("it was reached")];
-    let mut at = changed?;
-    for _ in 0..vertices {
-        at = predecessor_arc(at).from;
+    let predecessor_arc = |vertex: usize| arcs[incoming_arc[vertex].expect("it was reached")];
+    let mut current_vertex = last_relaxed?;
+    for _ in 0..vertex_count {
+        current_vertex = predecessor_arc(current_vertex).from;
     }
     let mut cycle = Vec::new();
-    let start = at;
+    let start = current_vertex;
     loop {
-        cycle.push(predecessor_arc(at));
-        at = predecessor_arc(at).from;
-        if at == start {
+        cycle.push(predecessor_arc(current_vertex));
+        current_vertex = predecessor_arc(current_vertex).from;
+        if current_vertex == start {
             return Some(cycle);
         }
     }
@@ -188,11 +191,11 @@ fn negative_cycle(vertices: usize, arcs: &[Arc]) -> Option<Vec<Arc>> {
 /// Changes the plan along a cycle. In each row, the nodes that lose a replica are replaced by those that get one.
 fn apply_cycle(board: &mut Board<'_>, quotas: &mut Quotas, cycle: &[Arc]) {
     let effects = || cycle.iter().filter_map(|arc| arc.effect);
-    for Effect { row, node, .. } in effects().filter(|effect| !effect.adds) {
+    for Effect { row, node, .. } in effects().filter(|effect| !effect.is_addition) {
         board.replace(row, node, NO_NODE);
         quotas.amount[to_usize(node)] -= 1;
     }
-    for Effect { row, node, .. } in effects().filter(|effect| effect.adds) {
+    for Effect { row, node, .. } in effects().filter(|effect| effect.is_addition) {
         board.replace(row, NO_NODE, node);
         quotas.amount[to_usize(node)] += 1;
     }

@@ -36,20 +36,20 @@ pub(super) fn fill(board: &mut Board<'_>, quotas: &mut Quotas) -> Unplaced {
     let mut unplaced = Unplaced::default();
     let mut recipients = NodesBelowQuota::new(board, quotas);
     fill_vacancies(board, quotas, &mut recipients, &mut unplaced);
-    let overloaded: Vec<u32> = quotas.overloaded_nodes().collect();
-    if overloaded.is_empty() {
+    let overloaded_nodes: Vec<u32> = quotas.overloaded_nodes().collect();
+    if overloaded_nodes.is_empty() {
         return unplaced;
     }
-    let mut spread = Spread::of(board, &recipients);
-    for (node, mut slots) in overloaded.iter().zip(slots_of(board, &overloaded)) {
+    let mut topic_spread = TopicSpread::of(board, &recipients);
+    for (node, mut movable_slots) in overloaded_nodes.iter().zip(slots_of(board, &overloaded_nodes)) {
         while quotas.is_overloaded(*node) {
-            let Some(Movable { slot: Reverse(slot), row, .. }) = slots.pop() else { break };
+            let Some(MovableSlot { slot: Reverse(slot), row, .. }) = movable_slots.pop() else { break };
             let topic = board.rows[row].topic;
-            let cap = |recipient: u32| spread.has_capacity(board, topic, recipient);
-            if let Some(recipient) = recipients.take(board, quotas, row, *node, cap) {
+            let is_within_topic_limit = |recipient: u32| topic_spread.has_capacity(board, topic, recipient);
+            if let Some(recipient) = recipients.take(board, quotas, row, *node, is_within_topic_limit) {
                 board.put(slot, recipient);
                 quotas.amount[to_usize(*node)] -= 1;
-                spread.add(topic, recipient);
+                topic_spread.add(topic, recipient);
             }
         }
         if quotas.is_overloaded(*node) {
@@ -68,18 +68,18 @@ fn fill_vacancies(
     if board.vacancies == 0 {
         return;
     }
-    let mut spread = TopicCounts::new(board);
+    let mut topic_counts = TopicCounts::new(board);
     for row in 0..board.rows.len() {
         for slot in board.rows[row].slot_range() {
             if board.slots[slot] != NO_NODE {
                 continue;
             }
-            spread.select_topic(board, row);
-            let is_within_topic_limit = |recipient: u32| spread.has_capacity(board, recipient);
+            topic_counts.select_topic(board, row);
+            let is_within_topic_limit = |recipient: u32| topic_counts.has_capacity(board, recipient);
             match recipients.take(board, quotas, row, NO_NODE, is_within_topic_limit) {
                 Some(recipient) => {
                     board.put(slot, recipient);
-                    spread.counts[to_usize(recipient)] += 1;
+                    topic_counts.counts[to_usize(recipient)] += 1;
                 }
                 None => unplaced.vacancies.push(Vacancy { row, slot }),
             }
@@ -89,7 +89,7 @@ fn fill_vacancies(
 
 /// A slot that may be emptied. The greatest is emptied first.
 #[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
-struct Movable {
+struct MovableSlot {
     /// Position of its replica among those of the same topic on its node, from 1.
     rank_in_topic: u64,
     tie_breaker: Reverse<u64>,
@@ -101,35 +101,35 @@ struct Movable {
 ///
 /// Slots of the topics with most replicas on the node come first, so that topics are spread. Usually only few slots are
 /// needed, so a heap is cheaper than sorting.
-fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<Movable>> {
+fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<MovableSlot>> {
     let mut position_in_nodes = vec![None; board.node_entries.len()];
     for (position, node) in nodes.iter().enumerate() {
         position_in_nodes[to_usize(*node)] = Some(position);
     }
-    let mut found: Vec<Vec<Movable>> = vec![Vec::new(); nodes.len()];
+    let mut movable_by_node: Vec<Vec<MovableSlot>> = vec![Vec::new(); nodes.len()];
     // The last topic seen on each node, and how often it was seen.
     let mut last_topic = vec![None; nodes.len()];
     let mut rank_in_topic = vec![0_u64; nodes.len()];
-    for (number, row) in board.rows.iter().enumerate() {
+    for (row_index, row) in board.rows.iter().enumerate() {
         for (slot, &node) in row.slot_range().zip(board.slots_of(row)) {
             if node == NO_NODE {
                 continue;
             }
-            let Some(at) = position_in_nodes[to_usize(node)] else { continue };
-            if last_topic[at] != Some(row.topic) {
-                last_topic[at] = Some(row.topic);
-                rank_in_topic[at] = 0;
+            let Some(position) = position_in_nodes[to_usize(node)] else { continue };
+            if last_topic[position] != Some(row.topic) {
+                last_topic[position] = Some(row.topic);
+                rank_in_topic[position] = 0;
             }
-            rank_in_topic[at] += 1;
-            found[at].push(Movable {
-                rank_in_topic: rank_in_topic[at],
+            rank_in_topic[position] += 1;
+            movable_by_node[position].push(MovableSlot {
+                rank_in_topic: rank_in_topic[position],
                 tie_breaker: Reverse(hash::place(row.key)),
                 slot: Reverse(slot),
-                row: number,
+                row: row_index,
             });
         }
     }
-    found.into_iter().map(BinaryHeap::from).collect()
+    movable_by_node.into_iter().map(BinaryHeap::from).collect()
 }
 
 /// Nodes below their quota, by rack.
@@ -155,19 +155,21 @@ impl NodesBelowQuota {
     fn new(board: &Board<'_>, quotas: &Quotas) -> NodesBelowQuota {
         let mut recipients = NodesBelowQuota { missing: Vec::new(), queues: Vec::new(), skipped: Vec::new() };
         for rack in &board.racks {
-            let missing = rack.recipients.iter().map(|node| quotas.missing(*node)).sum();
-            let below = rack.recipients.iter().filter(|node| quotas.missing(**node) > 0);
-            recipients.queues.push(below.map(|node| NodesBelowQuota::entry(board, quotas, *node)).collect());
-            recipients.missing.push(missing);
+            let missing_count = rack.recipients.iter().map(|node| quotas.missing(*node)).sum();
+            let nodes_below_quota = rack.recipients.iter().filter(|node| quotas.missing(**node) > 0);
+            recipients
+                .queues
+                .push(nodes_below_quota.map(|node| NodesBelowQuota::entry(board, quotas, *node)).collect());
+            recipients.missing.push(missing_count);
         }
         recipients
     }
 
     fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> Candidate {
-        let missing = quotas.missing(node);
-        let deficit = fixed_point_ratio(missing, quotas.quota[to_usize(node)].max(1));
+        let missing_count = quotas.missing(node);
+        let deficit = fixed_point_ratio(missing_count, quotas.quota[to_usize(node)].max(1));
         let deficit = u64::try_from(deficit).expect("at most one");
-        let tie_breaker = hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing));
+        let tie_breaker = hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing_count));
         Candidate { deficit, tie_breaker, node }
     }
 
@@ -179,9 +181,9 @@ impl NodesBelowQuota {
         quotas: &mut Quotas,
         row: usize,
         leaving: u32,
-        has_capacity: impl Fn(u32) -> bool,
+        is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.search(board, quotas, row, leaving, has_capacity)
+        self.search(board, quotas, row, leaving, is_preferred)
             .or_else(|| self.search(board, quotas, row, leaving, |_| true))
     }
 
@@ -191,19 +193,19 @@ impl NodesBelowQuota {
         quotas: &mut Quotas,
         row: usize,
         leaving: u32,
-        has_capacity: impl Fn(u32) -> bool,
+        is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let mut skipped_racks: Vec<usize> = Vec::new();
-        let key = board.rows[row].key;
+        let partition_hash = board.rows[row].key;
         loop {
-            let open = |rack: &usize| {
+            let is_candidate_rack = |rack: &usize| {
                 let is_below_quota = self.missing[*rack] > 0 && !skipped_racks.contains(rack);
                 is_below_quota && board.has_capacity(&board.rows[row], *rack, leaving)
             };
-            let rack = (0..self.missing.len())
-                .filter(open)
-                .max_by_key(|rack| (self.missing[*rack], hash::score(key, board.racks[*rack].hash)))?;
-            if let Some(node) = self.pop(board, row, rack, &has_capacity) {
+            let rack = (0..self.missing.len()).filter(is_candidate_rack).max_by_key(|rack| {
+                (self.missing[*rack], hash::score(partition_hash, board.racks[*rack].hash))
+            })?;
+            if let Some(node) = self.pop(board, row, rack, &is_preferred) {
                 self.missing[rack] -= 1;
                 quotas.amount[to_usize(node)] += 1;
                 if quotas.missing(node) > 0 {
@@ -221,20 +223,20 @@ impl NodesBelowQuota {
         board: &Board<'_>,
         row: usize,
         rack: usize,
-        has_capacity: impl Fn(u32) -> bool,
+        is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let slots = board.slots_of(&board.rows[row]);
         let queue = &mut self.queues[rack];
-        let mut found = None;
-        while let Some(entry) = queue.pop() {
-            if !slots.contains(&entry.node) && has_capacity(entry.node) {
-                found = Some(entry.node);
+        let mut chosen_node = None;
+        while let Some(candidate) = queue.pop() {
+            if !slots.contains(&candidate.node) && is_preferred(candidate.node) {
+                chosen_node = Some(candidate.node);
                 break;
             }
-            self.skipped.push(entry);
+            self.skipped.push(candidate);
         }
         queue.extend(self.skipped.drain(..));
-        found
+        chosen_node
     }
 }
 
@@ -244,7 +246,7 @@ struct TopicCounts {
     counts: Vec<u64>,
     /// Number of slots of the topic.
     total: u64,
-    weights: u64,
+    total_weight: u64,
 }
 
 impl TopicCounts {
@@ -253,7 +255,7 @@ impl TopicCounts {
             topic: None,
             counts: vec![0; board.node_entries.len()],
             total: 0,
-            weights: weights(board),
+            total_weight: total_weight(board),
         }
     }
 
@@ -281,28 +283,29 @@ impl TopicCounts {
             self.counts[to_usize(node)],
             self.total,
             board.node_entries[to_usize(node)].weight,
-            self.weights,
+            self.total_weight,
         )
     }
 }
 
 /// Returns whether `count` is below twice a node's share of `total`.
-fn is_below_twice_share(count: u64, total: u64, weight: u32, weights: u64) -> bool {
-    u128::from(count) * u128::from(weights) < u128::from(total) * 2 * u128::from(weight)
+fn is_below_twice_share(count: u64, total: u64, weight: u32, total_weight: u64) -> bool {
+    u128::from(count) * u128::from(total_weight) < u128::from(total) * 2 * u128::from(weight)
 }
 
 /// Number of replicas of each topic on each node that is below its quota.
-struct Spread {
+struct TopicSpread {
     /// Number of replicas by `(topic, node)`.
     counts: SortedMap<(u32, u32), u64>,
     /// Number of replicas of each topic, by its number.
     totals: Vec<u64>,
-    weights: u64,
+    total_weight: u64,
 }
 
-impl Spread {
-    fn of(board: &Board<'_>, recipients: &NodesBelowQuota) -> Spread {
-        let mut spread = Spread { counts: SortedMap::new(), totals: Vec::new(), weights: weights(board) };
+impl TopicSpread {
+    fn of(board: &Board<'_>, recipients: &NodesBelowQuota) -> TopicSpread {
+        let mut spread =
+            TopicSpread { counts: SortedMap::new(), totals: Vec::new(), total_weight: total_weight(board) };
         let mut is_below_quota = vec![false; board.node_entries.len()];
         for candidate in recipients.queues.iter().flat_map(BinaryHeap::iter) {
             is_below_quota[to_usize(candidate.node)] = true;
@@ -331,13 +334,13 @@ impl Spread {
             count,
             self.totals[to_usize(topic)],
             board.node_entries[to_usize(node)].weight,
-            self.weights,
+            self.total_weight,
         )
     }
 }
 
 /// Returns the total weight of the nodes that take replicas.
-fn weights(board: &Board<'_>) -> u64 {
+fn total_weight(board: &Board<'_>) -> u64 {
     let recipients = board.racks.iter().flat_map(|rack| &rack.recipients);
     recipients.map(|node| u64::from(board.node_entries[to_usize(*node)].weight)).sum()
 }

@@ -10,33 +10,33 @@
 //! expected back.
 
 use super::board::{Board, NO_NODE};
-use super::chain::{self, Reached, Step};
+use super::chain::{self, Frontier, Step};
 use super::quota::Quotas;
 use crate::base::primitives::to_usize;
 
 /// Changes the order of replicas until the leaderships are as close to their quotas as possible.
 pub(super) fn balance(board: &mut Board<'_>, mut quotas: Quotas) {
-    let overloaded: Vec<u32> = quotas.overloaded_nodes().collect();
-    if overloaded.is_empty() {
+    let overloaded_nodes: Vec<u32> = quotas.overloaded_nodes().collect();
+    if overloaded_nodes.is_empty() {
         return;
     }
-    let mut led = vec![Vec::new(); board.node_entries.len()];
-    for (number, row) in board.rows.iter().enumerate() {
-        if let Some(first) = leader(board, row) {
-            led[to_usize(first)].push(number);
+    let mut rows_by_leader = vec![Vec::new(); board.node_entries.len()];
+    for (row_index, row) in board.rows.iter().enumerate() {
+        if let Some(leader_node) = leader(board, row) {
+            rows_by_leader[to_usize(leader_node)].push(row_index);
         }
     }
-    for node in overloaded.iter() {
-        transfer_directly(board, &mut quotas, &mut led, *node);
+    for node in overloaded_nodes.iter() {
+        transfer_directly(board, &mut quotas, &mut rows_by_leader, *node);
     }
-    for node in overloaded {
+    for node in overloaded_nodes {
         while quotas.is_overloaded(node) {
-            let expand = |from: u32, reached: &mut Reached<'_>| {
-                for row in &led[to_usize(from)] {
-                    for other in successors(board, *row) {
-                        reached.by_move(other, *row, from);
+            let expand = |from: u32, frontier: &mut Frontier<'_>| {
+                for row in &rows_by_leader[to_usize(from)] {
+                    for candidate in leader_candidates(board, *row) {
+                        frontier.reach_by_move(candidate, *row, from);
                     }
-                    if reached.is_done() {
+                    if frontier.has_found_path() {
                         return;
                     }
                 }
@@ -44,30 +44,37 @@ pub(super) fn balance(board: &mut Board<'_>, mut quotas: Quotas) {
             let Some(path) = chain::search(&quotas, node, |_| (), expand) else { break };
             for (to, step) in path.backwards() {
                 let Step::Move { row, from } = step else { continue };
-                lead(board, row, to);
-                let position =
-                    led[to_usize(from)].iter().position(|other| *other == row).expect("it leads the row");
-                led[to_usize(from)].swap_remove(position);
-                led[to_usize(to)].push(row);
+                make_leader(board, row, to);
+                let position = rows_by_leader[to_usize(from)]
+                    .iter()
+                    .position(|other_row| *other_row == row)
+                    .expect("it leads the row");
+                rows_by_leader[to_usize(from)].swap_remove(position);
+                rows_by_leader[to_usize(to)].push(row);
             }
-            chain::follow(&mut quotas, &path);
+            chain::update_quotas(&mut quotas, &path);
         }
     }
 }
 
 /// Moves the surplus leaderships of a node directly to nodes that have a replica and too few leaderships, as far as
 /// possible.
-fn transfer_directly(board: &mut Board<'_>, quotas: &mut Quotas, led: &mut [Vec<usize>], node: u32) {
+fn transfer_directly(
+    board: &mut Board<'_>,
+    quotas: &mut Quotas,
+    rows_by_leader: &mut [Vec<usize>],
+    node: u32,
+) {
     let mut position = 0;
-    while quotas.is_overloaded(node) && position < led[to_usize(node)].len() {
-        let row = led[to_usize(node)][position];
-        let neediest = successors(board, row).max_by_key(|successor| quotas.missing(*successor));
+    while quotas.is_overloaded(node) && position < rows_by_leader[to_usize(node)].len() {
+        let row = rows_by_leader[to_usize(node)][position];
+        let neediest = leader_candidates(board, row).max_by_key(|successor| quotas.missing(*successor));
         if let Some(successor) = neediest
             && quotas.missing(successor) > 0
         {
-            led[to_usize(node)].swap_remove(position);
-            led[to_usize(successor)].push(row);
-            lead(board, row, successor);
+            rows_by_leader[to_usize(node)].swap_remove(position);
+            rows_by_leader[to_usize(successor)].push(row);
+            make_leader(board, row, successor);
             quotas.amount[to_usize(node)] -= 1;
             quotas.amount[to_usize(successor)] += 1;
         } else {
@@ -77,18 +84,18 @@ fn transfer_directly(board: &mut Board<'_>, quotas: &mut Quotas, led: &mut [Vec<
 }
 
 /// Returns the other nodes that could lead a row.
-fn successors(board: &Board<'_>, row: usize) -> impl Iterator<Item = u32> {
-    let others = board.slots_of(&board.rows[row]).iter().skip(1).copied();
-    others.filter(|other| *other != NO_NODE && board.accepts_replicas(*other))
+fn leader_candidates(board: &Board<'_>, row: usize) -> impl Iterator<Item = u32> {
+    let followers = board.slots_of(&board.rows[row]).iter().skip(1).copied();
+    followers.filter(|node| *node != NO_NODE && board.accepts_replicas(*node))
 }
 
 /// Returns the number of rows that each node leads.
-pub(super) fn counts(board: &Board<'_>) -> Vec<u64> {
-    let mut led = vec![0; board.node_entries.len()];
-    for first in board.rows.iter().filter_map(|row| leader(board, row)) {
-        led[to_usize(first)] += 1;
+pub(super) fn leadership_counts(board: &Board<'_>) -> Vec<u64> {
+    let mut leadership_counts = vec![0; board.node_entries.len()];
+    for leader_node in board.rows.iter().filter_map(|row| leader(board, row)) {
+        leadership_counts[to_usize(leader_node)] += 1;
     }
-    led
+    leadership_counts
 }
 
 /// Returns the leader of a row, if it is a node that takes replicas.
@@ -98,7 +105,7 @@ fn leader(board: &Board<'_>, row: &super::board::Row) -> Option<u32> {
 }
 
 /// Makes a node the first one in a row. The others keep their order.
-fn lead(board: &mut Board<'_>, row: usize, node: u32) {
+fn make_leader(board: &mut Board<'_>, row: usize, node: u32) {
     let slots = &mut board.slots[board.rows[row].slot_range()];
     let position = slots.iter().position(|slot| *slot == node).expect("it has a replica");
     slots[..=position].rotate_right(1);

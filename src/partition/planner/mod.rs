@@ -117,19 +117,19 @@ pub struct Plan {
 /// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
-    let before = certificate::InitialBalance::of(&board);
-    let Balanced { quotas, bound, is_minimal } = balance_replicas(&mut board);
-    let leaderships = quota::leaders(&board, &leaders::counts(&board));
-    leaders::balance(&mut board, leaderships);
-    let certificate = Certificate::of(&board, &quotas, &before, bound, is_minimal);
+    let initial_balance = certificate::InitialBalance::of(&board);
+    let ReplicaBalance { quotas, moves_bound, is_minimal } = balance_replicas(&mut board);
+    let leader_quotas = quota::leaders(&board, &leaders::leadership_counts(&board));
+    leaders::balance(&mut board, leader_quotas);
+    let certificate = Certificate::of(&board, &quotas, &initial_balance, moves_bound, is_minimal);
     Ok(Plan { changes: board.changes(), certificate })
 }
 
-/// Places new partitions. `led` is the number of other partitions of which each node is the preferred leader.
+/// Places new partitions. `existing_leaderships` is the number of other partitions of which each node is the preferred leader.
 pub(crate) fn place(
     nodes: &[PlanNode],
     placements: &[Placement],
-    led: &SortedMap<NodeId, u64>,
+    existing_leaderships: &SortedMap<NodeId, u64>,
 ) -> Result<Vec<Change>, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
     balance_replicas(&mut board);
@@ -137,8 +137,8 @@ pub(crate) fn place(
     for row in 0..board.rows.len() {
         repair::spread(&mut board, row, admit_all);
     }
-    let leaderships = quota::new_leaders(&board, &leaders::counts(&board), led);
-    leaders::balance(&mut board, leaderships);
+    let leader_quotas = quota::new_leaders(&board, &leaders::leadership_counts(&board), existing_leaderships);
+    leaders::balance(&mut board, leader_quotas);
     Ok(board.changes())
 }
 
@@ -158,24 +158,24 @@ pub(crate) fn repair(
 }
 
 /// The result of steps 2 to 5.
-struct Balanced {
+struct ReplicaBalance {
     quotas: quota::Quotas,
     /// Lower bound on the moves.
-    bound: u64,
+    moves_bound: u64,
     is_minimal: bool,
 }
 
-fn balance_replicas(board: &mut board::Board<'_>) -> Balanced {
+fn balance_replicas(board: &mut board::Board<'_>) -> ReplicaBalance {
     let mut quotas = quota::replicas(board);
     let required_moves = certificate::required_moves(board, &quotas);
     let unplaced = fill::fill(board, &mut quotas);
-    chain::finish(board, &mut quotas, unplaced);
+    chain::place_by_chains(board, &mut quotas, unplaced);
     let reaches_bound =
         board.moves() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
     let is_minimal = if reaches_bound { true } else { exact::improve(board, &mut quotas) };
-    let bound = certificate::lower_bound(board, &quotas, required_moves);
+    let moves_bound = certificate::lower_bound(board, &quotas, required_moves);
     board.restore_order();
-    Balanced { quotas, bound, is_minimal }
+    ReplicaBalance { quotas, moves_bound, is_minimal }
 }
 
 /// Returns each node's share of the replicas, rounded down and up. The exhaustive test of the planner uses it.

@@ -64,7 +64,7 @@ struct Recipient {
     node: u32,
     weight: u64,
     /// Maximum amount that it can take.
-    max: u64,
+    amount_max: u64,
     /// Current amount.
     amount: u64,
     /// Number of its replicas that are not part of the plan, relative to its weight, in units of 2^-32.
@@ -74,10 +74,17 @@ struct Recipient {
 }
 
 impl Recipient {
-    fn new(board: &Board<'_>, node: u32, amount: u64, max: u64) -> Recipient {
+    fn new(board: &Board<'_>, node: u32, amount: u64, amount_max: u64) -> Recipient {
         let node_entry = &board.node_entries[to_usize(node)];
         let burden = fixed_point_ratio(node_entry.burden, node_entry.weight);
-        Recipient { node, weight: u64::from(node_entry.weight), max, amount, burden, hash: node_entry.hash }
+        Recipient {
+            node,
+            weight: u64::from(node_entry.weight),
+            amount_max,
+            amount,
+            burden,
+            hash: node_entry.hash,
+        }
     }
 }
 
@@ -89,80 +96,95 @@ pub(super) fn replicas(board: &Board<'_>) -> Quotas {
         floor: board.load.clone(),
         ceil: board.load.clone(),
     };
-    let bounds = Bounds::of(board);
-    let mut free: Vec<usize> = (0..board.racks.len()).collect();
+    let limits = DistributionLimits::of(board);
+    let mut uncapped_racks: Vec<usize> = (0..board.racks.len()).collect();
     let recipient = |node: &u32| {
-        let max = board.node_entries[to_usize(*node)].capacity.min(bounds.rows);
-        Recipient::new(board, *node, board.load[to_usize(*node)], max)
+        let amount_max = board.node_entries[to_usize(*node)].capacity.min(limits.row_count);
+        Recipient::new(board, *node, board.load[to_usize(*node)], amount_max)
     };
-    let recipients: Vec<Vec<Recipient>> =
+    let recipients_by_rack: Vec<Vec<Recipient>> =
         board.racks.iter().map(|rack| rack.recipients.iter().map(recipient).collect()).collect();
-    let mut total = bounds.total;
-    let mut found = Vec::new();
+    let mut undistributed = limits.total;
+    let mut final_shares = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
-        let all: Vec<Recipient> = free.iter().flat_map(|rack| recipients[*rack].iter().copied()).collect();
-        let tentative_shares = shares(&all, total);
+        let uncapped_recipients: Vec<Recipient> =
+            uncapped_racks.iter().flat_map(|rack| recipients_by_rack[*rack].iter().copied()).collect();
+        let tentative_shares = shares(&uncapped_recipients, undistributed);
         let exceeds_limit = |rack: &usize| {
             let rack_shares: Vec<Share> = tentative_shares
                 .iter()
                 .filter(|(recipient, _)| board.node_entries[to_usize(recipient.node)].rack == *rack)
                 .map(|(_, share)| *share)
                 .collect();
-            sum_exceeds(&rack_shares, bounds.rack[*rack])
+            sum_exceeds(&rack_shares, limits.by_rack[*rack])
         };
-        let Some(position) = free.iter().position(exceeds_limit) else {
-            found.extend(tentative_shares);
+        let Some(position) = uncapped_racks.iter().position(exceeds_limit) else {
+            final_shares.extend(tentative_shares);
             break;
         };
-        let rack = free.remove(position);
-        found.extend(shares(&recipients[rack], bounds.rack[rack]));
-        total -= bounds.rack[rack];
+        let rack = uncapped_racks.remove(position);
+        final_shares.extend(shares(&recipients_by_rack[rack], limits.by_rack[rack]));
+        undistributed -= limits.by_rack[rack];
     }
-    let bound = |recipient: &Recipient| {
+    let rack_limit_of = |recipient: &Recipient| {
         let rack = board.node_entries[to_usize(recipient.node)].rack;
-        RackLimit { rack, limit: bounds.rack[rack] }
+        RackLimit { rack, limit: limits.by_rack[rack] }
     };
-    round_shares(&mut quotas, &found, bounds.total, bound);
+    round_shares(&mut quotas, &final_shares, limits.total, rack_limit_of);
     quotas
 }
 
 /// Computes the quotas of leaderships: by weight, but at most one for each replica of the node.
-pub(super) fn leaders(board: &Board<'_>, led: &[u64]) -> Quotas {
-    leaderships(board, led, |recipient| recipient)
+pub(super) fn leaders(board: &Board<'_>, leadership_counts: &[u64]) -> Quotas {
+    leaderships(board, leadership_counts, |recipient| recipient)
 }
 
 /// Computes the quotas of leaderships for new partitions, whose order costs nothing to change.
 ///
-/// `others` counts the existing partitions that each node leads. The nodes that lead the fewest are rounded up.
-pub(super) fn new_leaders(board: &Board<'_>, led: &[u64], others: &SortedMap<NodeId, u64>) -> Quotas {
-    leaderships(board, led, |recipient| {
-        let other_count = others.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
+/// `existing_leaderships` counts the existing partitions that each node leads. The nodes that lead the fewest are rounded up.
+pub(super) fn new_leaders(
+    board: &Board<'_>,
+    leadership_counts: &[u64],
+    existing_leaderships: &SortedMap<NodeId, u64>,
+) -> Quotas {
+    leaderships(board, leadership_counts, |recipient| {
+        let other_count =
+            existing_leaderships.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
         Recipient { amount: 0, burden: fixed_point_ratio(other_count, recipient.weight), ..recipient }
     })
 }
 
-fn leaderships(board: &Board<'_>, led: &[u64], adjust: impl Fn(Recipient) -> Recipient) -> Quotas {
-    let mut quotas =
-        Quotas { amount: led.to_vec(), quota: led.to_vec(), floor: led.to_vec(), ceil: led.to_vec() };
-    let recipient =
-        |node: &u32| Recipient::new(board, *node, led[to_usize(*node)], board.load[to_usize(*node)]);
+fn leaderships(
+    board: &Board<'_>,
+    leadership_counts: &[u64],
+    adjust: impl Fn(Recipient) -> Recipient,
+) -> Quotas {
+    let mut quotas = Quotas {
+        amount: leadership_counts.to_vec(),
+        quota: leadership_counts.to_vec(),
+        floor: leadership_counts.to_vec(),
+        ceil: leadership_counts.to_vec(),
+    };
+    let recipient = |node: &u32| {
+        Recipient::new(board, *node, leadership_counts[to_usize(*node)], board.load[to_usize(*node)])
+    };
     let recipients: Vec<Recipient> =
         board.racks.iter().flat_map(|rack| &rack.recipients).map(recipient).map(adjust).collect();
-    let total = led.iter().sum();
+    let total = leadership_counts.iter().sum();
     let shares = shares(&recipients, total);
     round_shares(&mut quotas, &shares, total, |_| RackLimit::UNLIMITED);
     quotas
 }
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
-struct Bounds {
+struct DistributionLimits {
     total: u64,
     /// Number of partitions with replicas to distribute. A node can have at most one of each.
-    rows: u64,
+    row_count: u64,
     /// Maximum number of replicas in each rack.
-    rack: Vec<u64>,
+    by_rack: Vec<u64>,
 }
 
 /// The properties of a row that determine how many of its replicas a rack can take.
@@ -173,54 +195,57 @@ struct RowShape {
     rack_cap: u32,
 }
 
-impl Bounds {
-    fn of(board: &Board<'_>) -> Bounds {
-        let mut bounds = Bounds { total: 0, rows: 0, rack: vec![0; board.racks.len()] };
-        let recipients: Vec<u32> =
+impl DistributionLimits {
+    fn of(board: &Board<'_>) -> DistributionLimits {
+        let mut limits = DistributionLimits { total: 0, row_count: 0, by_rack: vec![0; board.racks.len()] };
+        let recipient_counts: Vec<u32> =
             board.racks.iter().map(|rack| saturating_u32(rack.recipients.len())).collect();
         // Rows of one shape take the same number of replicas from each rack. So they are counted instead of processed
         // one by one.
-        let mut shapes = SortedMap::new();
+        let mut row_count_by_shape = SortedMap::new();
         for row in &board.rows {
             let slots = board.slots_of(row);
-            let kept = slots.iter().filter(|node| **node != NO_NODE && !board.accepts_replicas(**node));
-            let wanted = row.slot_count() - u32::try_from(kept.clone().count()).expect("at most the factor");
-            bounds.total += u64::from(wanted);
-            if wanted > 0 {
-                bounds.rows += 1;
+            let unavailable_nodes =
+                slots.iter().filter(|node| **node != NO_NODE && !board.accepts_replicas(**node));
+            let movable_count = row.slot_count()
+                - u32::try_from(unavailable_nodes.clone().count()).expect("at most the factor");
+            limits.total += u64::from(movable_count);
+            if movable_count > 0 {
+                limits.row_count += 1;
             }
-            *shapes.entry(RowShape { movable_count: wanted, rack_cap: row.rack_cap }).or_insert(0) += 1;
+            *row_count_by_shape.entry(RowShape { movable_count, rack_cap: row.rack_cap }).or_insert(0) += 1;
             // Each replica that stays on an unavailable node reduces what its rack can take by one, unless the rack has
             // room to spare. The limit wraps below zero here, because the next loop adds what the rack can take.
-            let mut kept_by_rack = SortedMap::new();
-            for node in kept {
+            let mut unavailable_by_rack = SortedMap::new();
+            for node in unavailable_nodes {
                 let rack = board.rack_of(*node);
-                let usable_max = wanted.min(recipients[rack]);
-                let kept_in_rack = kept_by_rack.entry(rack).or_insert(0_u32);
-                let capacity = board.cap_in(row, rack).saturating_sub(*kept_in_rack);
+                let usable_max = movable_count.min(recipient_counts[rack]);
+                let unavailable_in_rack = unavailable_by_rack.entry(rack).or_insert(0_u32);
+                let capacity = board.cap_in(row, rack).saturating_sub(*unavailable_in_rack);
                 let lost_capacity = usable_max.min(capacity) - usable_max.min(capacity.saturating_sub(1));
-                *kept_in_rack += 1;
-                bounds.rack[rack] = bounds.rack[rack].wrapping_sub(u64::from(lost_capacity));
+                *unavailable_in_rack += 1;
+                limits.by_rack[rack] = limits.by_rack[rack].wrapping_sub(u64::from(lost_capacity));
             }
         }
-        for (shape, row_count) in shapes {
-            for (rack, recipient_count) in recipients.iter().enumerate() {
+        for (shape, row_count) in row_count_by_shape {
+            for (rack, recipient_count) in recipient_counts.iter().enumerate() {
                 let cap = if board.is_pseudo_rack(rack) { NO_RACK_CAP } else { shape.rack_cap };
                 let replicas_per_row = shape.movable_count.min(cap).min(*recipient_count);
-                bounds.rack[rack] = bounds.rack[rack].wrapping_add(u64::from(replicas_per_row) * row_count);
+                limits.by_rack[rack] =
+                    limits.by_rack[rack].wrapping_add(u64::from(replicas_per_row) * row_count);
             }
         }
         let mut total_capacity = 0_u64;
-        for (rack, limit) in board.racks.iter().zip(&mut bounds.rack) {
+        for (rack, limit) in board.racks.iter().zip(&mut limits.by_rack) {
             let capacities = rack
                 .recipients
                 .iter()
-                .map(|node| board.node_entries[to_usize(*node)].capacity.min(bounds.rows));
+                .map(|node| board.node_entries[to_usize(*node)].capacity.min(limits.row_count));
             *limit = capacities.fold(0, u64::saturating_add).min(*limit);
             total_capacity = total_capacity.saturating_add(*limit);
         }
-        bounds.total = bounds.total.min(total_capacity);
-        bounds
+        limits.total = limits.total.min(total_capacity);
+        limits
     }
 }
 
@@ -235,41 +260,41 @@ struct Share {
 /// Returns the share of each node in `total`, by weight, up to the maximum that it can take.
 fn shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
     let mut is_full = vec![false; recipients.len()];
-    let mut remaining = u128::from(total);
-    let mut weights = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
+    let mut undistributed = u128::from(total);
+    let mut total_weight = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
     loop {
         let exceeds_max = |recipient: &Recipient| {
-            remaining * u128::from(recipient.weight) > u128::from(recipient.max) * weights
+            undistributed * u128::from(recipient.weight) > u128::from(recipient.amount_max) * total_weight
         };
-        let full: Vec<usize> = (0..recipients.len())
-            .filter(|number| !is_full[*number] && exceeds_max(&recipients[*number]))
+        let newly_full: Vec<usize> = (0..recipients.len())
+            .filter(|index| !is_full[*index] && exceeds_max(&recipients[*index]))
             .collect();
-        if full.is_empty() {
+        if newly_full.is_empty() {
             break;
         }
-        for number in full {
-            is_full[number] = true;
-            remaining = remaining.saturating_sub(u128::from(recipients[number].max));
-            weights -= u128::from(recipients[number].weight);
+        for index in newly_full {
+            is_full[index] = true;
+            undistributed = undistributed.saturating_sub(u128::from(recipients[index].amount_max));
+            total_weight -= u128::from(recipients[index].weight);
         }
     }
-    let share = |(recipient, is_full): (&Recipient, &bool)| {
-        if *is_full || weights == 0 {
-            return (*recipient, Share { whole: recipient.max, remainder: 0, denominator: 1 });
+    let share_of = |(recipient, is_full): (&Recipient, &bool)| {
+        if *is_full || total_weight == 0 {
+            return (*recipient, Share { whole: recipient.amount_max, remainder: 0, denominator: 1 });
         }
-        let product = remaining * u128::from(recipient.weight);
-        let whole = u64::try_from(product / weights).expect("at most the total");
-        (*recipient, Share { whole, remainder: product % weights, denominator: weights })
+        let product = undistributed * u128::from(recipient.weight);
+        let whole = u64::try_from(product / total_weight).expect("at most the total");
+        (*recipient, Share { whole, remainder: product % total_weight, denominator: total_weight })
     };
-    recipients.iter().zip(&is_full).map(share).collect()
+    recipients.iter().zip(&is_full).map(share_of).collect()
 }
 
-/// Returns whether the sum of shares exceeds `bound`. All shares with a fraction have the same denominator.
-fn sum_exceeds(shares: &[Share], bound: u64) -> bool {
+/// Returns whether the sum of shares exceeds `limit`. All shares with a fraction have the same denominator.
+fn sum_exceeds(shares: &[Share], limit: u64) -> bool {
     let denominator = shares.iter().map(|share| share.denominator).max().unwrap_or(1);
     let whole: u128 = shares.iter().map(|share| u128::from(share.whole)).sum();
     let remainder: u128 = shares.iter().map(|share| share.remainder).sum();
-    whole * denominator + remainder > u128::from(bound) * denominator
+    whole * denominator + remainder > u128::from(limit) * denominator
 }
 
 /// The rack of a node, and the maximum amount in that rack.
@@ -302,32 +327,32 @@ fn round_shares(
     total: u64,
     limit_of: impl Fn(&Recipient) -> RackLimit,
 ) {
-    let mut in_rack = SortedMap::new();
-    let mut remaining = total;
+    let mut amount_by_rack = SortedMap::new();
+    let mut undistributed = total;
     for (recipient, share) in shares {
         let node = to_usize(recipient.node);
         quotas.floor[node] = share.whole;
         quotas.ceil[node] = if share.remainder > 0 { share.whole + 1 } else { share.whole };
         quotas.quota[node] = share.whole;
-        *in_rack.entry(limit_of(recipient).rack).or_insert(0) += share.whole;
-        remaining -= share.whole;
+        *amount_by_rack.entry(limit_of(recipient).rack).or_insert(0) += share.whole;
+        undistributed -= share.whole;
     }
-    let mut order: Vec<&(Recipient, Share)> =
+    let mut fractional_shares: Vec<&(Recipient, Share)> =
         shares.iter().filter(|(_, share)| share.remainder > 0).collect();
-    order.sort_by_key(|(recipient, share)| RoundingRank {
+    fractional_shares.sort_by_key(|(recipient, share)| RoundingRank {
         is_above_floor: Reverse(recipient.amount > share.whole),
         burden: recipient.burden,
         fraction: Reverse(fixed_point_ratio(share.remainder, share.denominator)),
         tie_breaker: Reverse(recipient.hash),
         node: recipient.node,
     });
-    for (recipient, _) in order {
+    for (recipient, _) in fractional_shares {
         let RackLimit { rack, limit } = limit_of(recipient);
-        let inside = in_rack.get_mut(&rack).expect("each recipient was counted");
-        if remaining > 0 && *inside < limit {
+        let amount_in_rack = amount_by_rack.get_mut(&rack).expect("each recipient was counted");
+        if undistributed > 0 && *amount_in_rack < limit {
             quotas.quota[to_usize(recipient.node)] += 1;
-            *inside += 1;
-            remaining -= 1;
+            *amount_in_rack += 1;
+            undistributed -= 1;
         }
     }
 }

@@ -65,8 +65,8 @@ impl Now<'_> {
     /// Returns whether a partition has no replica to spare: some of its replicas are out of sync, and the loss of one
     /// more would stop its writes.
     fn is_at_risk(&self) -> bool {
-        let wanted = self.replicas.len() - self.adding.len();
-        self.in_sync.len() < wanted && self.in_sync.len() <= self.min_in_sync
+        let replication_factor = self.replicas.len() - self.adding.len();
+        self.in_sync.len() < replication_factor && self.in_sync.len() <= self.min_in_sync
     }
 }
 
@@ -130,7 +130,7 @@ pub fn next<'a>(
 ) -> Schedule {
     let mut stale = Vec::new();
     let mut done = 0;
-    let mut open = Vec::new();
+    let mut open_steps = Vec::new();
     for change in changes {
         let Some(state) = now(change.partition) else {
             stale.push(change.partition);
@@ -138,16 +138,18 @@ pub fn next<'a>(
         };
         match change_progress(change, &state) {
             ChangeProgress::Done => done += 1,
-            ChangeProgress::UnderWay => open.push(Step { partition: change.partition, state, target: None }),
+            ChangeProgress::UnderWay => {
+                open_steps.push(Step { partition: change.partition, state, target: None })
+            }
             ChangeProgress::Next(target) if can_complete(&state, &target) => {
-                open.push(Step { partition: change.partition, state, target: Some(target) });
+                open_steps.push(Step { partition: change.partition, state, target: Some(target) });
             }
             // A step that cannot complete would use up the limits and wait forever.
             ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
         }
     }
     let admit_all = &mut |_: PartitionId, _: &[NodeId]| true;
-    Schedule { done, stale, ..select(open, limits, admit_all) }
+    Schedule { done, stale, ..select(open_steps, limits, admit_all) }
 }
 
 /// A reassignment that is in progress, or could start.
@@ -174,8 +176,8 @@ pub(crate) fn select(
     admit: &mut dyn FnMut(PartitionId, &[NodeId]) -> bool,
 ) -> Schedule {
     let mut schedule = Schedule::default();
-    let mut loads = Loads { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
-    let mut ready = Vec::new();
+    let mut copy_counts = CopyCounts { limits, total: 0, to: SortedMap::new(), from: SortedMap::new() };
+    let mut ready_steps = Vec::new();
     let mut is_any_at_risk = false;
     for Step { partition, state, target } in steps {
         // Without a leader there is nothing to copy from, so holding back the others would not help.
@@ -183,29 +185,29 @@ pub(crate) fn select(
             is_any_at_risk = true;
         }
         if let Some(target) = target {
-            ready.push(ReadyStep { is_safe: !state.is_at_risk(), partition, state, target });
+            ready_steps.push(ReadyStep { is_safe: !state.is_at_risk(), partition, state, target });
             continue;
         }
         schedule.under_way += 1;
         for node in state.adding.iter().filter(|node| !state.in_sync.contains(node)) {
-            loads.add(*node, state.leader);
+            copy_counts.add(*node, state.leader);
         }
     }
-    ready.sort_by_key(|step| (step.is_safe, step.partition));
-    for ReadyStep { is_safe, partition, state, target } in ready {
+    ready_steps.sort_by_key(|step| (step.is_safe, step.partition));
+    for ReadyStep { is_safe, partition, state, target } in ready_steps {
         let new_replicas: Vec<NodeId> =
             target.iter().copied().filter(|node| !state.replicas.contains(node)).collect();
         let is_held_back = is_any_at_risk && is_safe && !new_replicas.is_empty();
         if is_held_back {
             schedule.is_paused = true;
         }
-        let exceeds_limits = new_replicas.iter().any(|node| !loads.has_capacity(*node, state.leader));
+        let exceeds_limits = new_replicas.iter().any(|node| !copy_counts.has_capacity(*node, state.leader));
         if is_held_back || exceeds_limits || !admit(partition, &new_replicas) {
             schedule.waiting += 1;
             continue;
         }
         for node in &new_replicas {
-            loads.add(*node, state.leader);
+            copy_counts.add(*node, state.leader);
         }
         schedule.start.push(Start { partition, target });
     }
@@ -214,41 +216,43 @@ pub(crate) fn select(
 
 /// Returns whether a reassignment can complete in the current state: there is a leader to copy from, and all remaining
 /// replicas are in sync.
-fn can_complete(now: &Now<'_>, target: &[NodeId]) -> bool {
-    if now.leader.is_none() {
+fn can_complete(state: &Now<'_>, target: &[NodeId]) -> bool {
+    if state.leader.is_none() {
         return false;
     }
     let is_reordering =
-        target.len() == now.replicas.len() && target.iter().all(|node| now.replicas.contains(node));
-    let mut kept_replicas = target.iter().filter(|node| now.replicas.contains(node));
-    is_reordering || kept_replicas.all(|node| now.in_sync.contains(node))
+        target.len() == state.replicas.len() && target.iter().all(|node| state.replicas.contains(node));
+    let mut kept_replicas = target.iter().filter(|node| state.replicas.contains(node));
+    is_reordering || kept_replicas.all(|node| state.in_sync.contains(node))
 }
 
 /// Returns how far a change has come.
-pub(crate) fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress {
-    let is_known = |node: &NodeId| change.from.contains(node) || change.to.contains(node);
-    if !now.replicas.iter().all(is_known) {
+pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgress {
+    let is_in_change = |node: &NodeId| change.from.contains(node) || change.to.contains(node);
+    if !state.replicas.iter().all(is_in_change) {
         return ChangeProgress::Stale;
     }
-    if now.is_reassigning {
+    if state.is_reassigning {
         return ChangeProgress::UnderWay;
     }
-    if now.replicas == change.to {
+    if state.replicas == change.to {
         return ChangeProgress::Done;
     }
-    let mut target = now.replicas.to_vec();
-    let is_gone = |node: &NodeId| !change.to.contains(node) && !now.in_sync.contains(node);
-    let replaced_count = now.replicas.iter().filter(|node| is_gone(node)).count().max(1);
+    let mut target = state.replicas.to_vec();
+    let is_outgoing_and_out_of_sync =
+        |node: &NodeId| !change.to.contains(node) && !state.in_sync.contains(node);
+    let replaced_count =
+        state.replicas.iter().filter(|node| is_outgoing_and_out_of_sync(node)).count().max(1);
     for _ in 0..replaced_count {
         let incoming_node = change.to.iter().find(|node| !target.contains(node));
         let outgoing_position = target
             .iter()
-            .position(is_gone)
+            .position(is_outgoing_and_out_of_sync)
             .or_else(|| target.iter().position(|node| !change.to.contains(node)));
         match (incoming_node, outgoing_position) {
             // Replace one by one as long as possible. The number of replicas changes last.
-            (Some(add), Some(position)) => target[position] = *add,
-            (Some(add), None) => target.push(*add),
+            (Some(new_node), Some(position)) => target[position] = *new_node,
+            (Some(new_node), None) => target.push(*new_node),
             (None, Some(_)) | (None, None) => target.clone_from(&change.to),
         }
     }
@@ -267,14 +271,14 @@ pub(crate) fn change_progress(change: &Change, now: &Now<'_>) -> ChangeProgress 
 }
 
 /// Replicas that are being copied: in total, to each node, and from each node.
-struct Loads {
+struct CopyCounts {
     limits: Limits,
     total: u32,
     to: SortedMap<NodeId, u32>,
     from: SortedMap<NodeId, u32>,
 }
 
-impl Loads {
+impl CopyCounts {
     fn has_capacity(&self, to: NodeId, from: Option<NodeId>) -> bool {
         let is_below_limit = |count: Option<&u32>| count.copied().unwrap_or(0) < self.limits.per_node;
         let source_has_capacity = from.is_none_or(|from| is_below_limit(self.from.get(&from)));

@@ -24,7 +24,7 @@ impl Epochs {
         let kept_count =
             self.starts.partition_point(|(known_epoch, start)| *known_epoch <= epoch && *start < at);
         self.starts.truncate(kept_count);
-        if self.starts.last().is_none_or(|(last, _)| *last != epoch) {
+        if self.starts.last().is_none_or(|(last_epoch, _)| *last_epoch != epoch) {
             self.starts.push((epoch, at));
         }
     }
@@ -36,11 +36,11 @@ impl Epochs {
 
     /// Removes the epochs that end at `start` or earlier, after the log was trimmed to `start`.
     pub fn trim(&mut self, start: Offset) {
-        let before = self.starts.partition_point(|(_, first)| *first <= start);
+        let begun_count = self.starts.partition_point(|(_, epoch_start)| *epoch_start <= start);
         // The last epoch that begins at or before `start` contains it, and stays.
-        self.starts.drain(..before.saturating_sub(1));
-        if let Some((_, first)) = self.starts.first_mut() {
-            *first = start.max(*first);
+        self.starts.drain(..begun_count.saturating_sub(1));
+        if let Some((_, epoch_start)) = self.starts.first_mut() {
+            *epoch_start = start.max(*epoch_start);
         }
     }
 
@@ -54,10 +54,10 @@ impl Epochs {
     /// If all known epochs are later, returns `None` and the start offset of the first of them.
     #[must_use]
     pub fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> (Option<LeaderEpoch>, Offset) {
-        let after = self.starts.partition_point(|(known, _)| *known <= epoch);
-        let epoch_end = self.starts.get(after).map_or(end, |(_, start)| *start);
-        let last = after.checked_sub(1).and_then(|position| self.starts.get(position));
-        (last.map(|(known, _)| *known), epoch_end)
+        let next_position = self.starts.partition_point(|(known_epoch, _)| *known_epoch <= epoch);
+        let epoch_end = self.starts.get(next_position).map_or(end, |(_, start)| *start);
+        let matching_entry = next_position.checked_sub(1).and_then(|position| self.starts.get(position));
+        (matching_entry.map(|(known_epoch, _)| *known_epoch), epoch_end)
     }
 
     /// Returns the epoch of the last record of a log that ends at `end`.
@@ -85,8 +85,8 @@ mod tests {
     }
 
     fn end_of(epochs: &Epochs, epoch: u64) -> (Option<u64>, u64) {
-        let (known, end) = epochs.end_of(LeaderEpoch::new(epoch), Offset::new(20));
-        (known.map(LeaderEpoch::value), end.value())
+        let (known_epoch, end) = epochs.end_of(LeaderEpoch::new(epoch), Offset::new(20));
+        (known_epoch.map(LeaderEpoch::value), end.value())
     }
 
     #[test]

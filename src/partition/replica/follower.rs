@@ -7,19 +7,19 @@ use crate::base::id::{LeaderEpoch, NodeId, Offset};
 impl Replica {
     /// Makes this replica a follower of the leader in its view, or lets it continue.
     pub(super) fn follow(&mut self, leader: NodeId) {
-        let record = &self.view.partition;
-        let epoch = record.leader_epoch;
-        if matches!(self.role, Role::Follower { epoch: followed, .. } if followed == epoch) {
+        let partition = &self.view.partition;
+        let epoch = partition.leader_epoch;
+        if matches!(self.role, Role::Follower { epoch: followed_epoch, .. } if followed_epoch == epoch) {
             return;
         }
         // An unclean election leaves no other replica in sync or eligible.
-        let shares_history = record.in_sync.contains(&self.own) || record.eligible.contains(&self.own);
+        let shares_history = partition.in_sync.contains(&self.own) || partition.eligible.contains(&self.own);
         self.step_down();
         self.role = Role::Follower { leader, epoch, shares_history };
     }
 
     /// Returns whether this is a follower whose deleted records may differ from the leader's at the same offsets.
-    pub(super) fn may_have_other_history(&self) -> bool {
+    pub(super) fn may_have_diverged(&self) -> bool {
         matches!(self.role, Role::Follower { shares_history: false, .. })
     }
 
@@ -40,7 +40,7 @@ impl Replica {
     }
 
     /// Returns the leader, and the fetch that its next response must answer. The log need not be durable.
-    pub(crate) fn awaited(&self) -> Option<(NodeId, Fetch)> {
+    pub(crate) fn awaited_fetch(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
         Some((leader, self.next_fetch(epoch)))
     }
@@ -49,9 +49,9 @@ impl Replica {
         let fetch_offset = self.log.end;
         let last_epoch = self.epochs.of_last_record(self.log.end);
         let has_deleted_all_records = last_epoch.is_none() && fetch_offset > Offset::default();
-        if has_deleted_all_records && self.may_have_other_history() {
+        if has_deleted_all_records && self.may_have_diverged() {
             // The leader would count the records before the fetch offset as copied, and could not compare them.
-            return self.fetch_of_start(leader_epoch);
+            return self.start_query_fetch(leader_epoch);
         }
         Fetch {
             session: self.session,
@@ -68,18 +68,17 @@ impl Replica {
     /// records, and stores only the follower's start.
     pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch, .. } = self.role else { return None };
-        Some((leader, self.fetch_of_start(epoch)))
+        Some((leader, self.start_query_fetch(epoch)))
     }
 
-    fn fetch_of_start(&self, leader_epoch: LeaderEpoch) -> Fetch {
+    fn start_query_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         // An offset of 0 claims nothing.
         let high_watermark = Offset::default();
-        let log_start =
-            if self.may_have_other_history() { Offset::default() } else { self.log.durable_start };
+        let log_start = if self.may_have_diverged() { Offset::default() } else { self.log.durable_start };
         Fetch {
             session: self.session,
             leader_epoch,
-            at: Fetch::BEYOND,
+            at: Fetch::START_QUERY_OFFSET,
             last_epoch: None,
             knows: (high_watermark, log_start),
         }
@@ -90,7 +89,7 @@ impl Replica {
     /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
     pub(crate) fn handle_leader_start(&mut self, start: Offset) {
         let deletes_whole_log = start >= self.log.end;
-        let can_trim = start <= self.high_watermark && !self.may_have_other_history();
+        let can_trim = start <= self.high_watermark && !self.may_have_diverged();
         if deletes_whole_log && !can_trim {
             self.restart(start);
         } else {
@@ -119,10 +118,16 @@ impl Replica {
         true
     }
 
-    fn append_all(&mut self, epoch: LeaderEpoch, records: Vec<Batch>, high_watermark: Offset, start: Offset) {
+    fn append_all(
+        &mut self,
+        epoch: LeaderEpoch,
+        batches: Vec<Batch>,
+        high_watermark: Offset,
+        leader_start: Offset,
+    ) {
         self.mark_history_shared();
-        for batch in records {
-            if !self.follows(epoch, &batch) {
+        for batch in batches {
+            if !self.continues_log(epoch, &batch) {
                 self.stats.answers_malformed += 1;
                 return;
             }
@@ -132,41 +137,42 @@ impl Replica {
         }
         // The high watermark may fall, since a new leader learns late which records are committed.
         self.high_watermark = high_watermark.min(self.log.end).max(self.log.start);
-        self.trim(start);
+        self.trim(leader_start);
     }
 
     /// Returns whether a batch from the leader of `epoch` continues the log.
-    fn follows(&self, epoch: LeaderEpoch, batch: &Batch) -> bool {
-        let last = self.epochs.of_last_record(self.log.end);
+    fn continues_log(&self, epoch: LeaderEpoch, batch: &Batch) -> bool {
+        let last_epoch = self.epochs.of_last_record(self.log.end);
         let is_next = batch.first == self.log.end && batch.count > 0;
-        let fits = batch.first.value().checked_add(batch.count.into()).is_some();
-        let is_epoch_valid = batch.epoch <= epoch && last.is_none_or(|last| last <= batch.epoch);
-        is_next && fits && is_epoch_valid
+        let fits_offset_range = batch.first.value().checked_add(batch.count.into()).is_some();
+        let is_epoch_valid =
+            batch.epoch <= epoch && last_epoch.is_none_or(|last_epoch| last_epoch <= batch.epoch);
+        is_next && fits_offset_range && is_epoch_valid
     }
 
     /// Truncates the log to the point where it agrees with the leader's. In the leader's log, `epoch` ends at `end`, and none of the
     /// later epochs in this log exist (KIP-101, KIP-279). Returns whether anything was removed. An answer that removes
     /// nothing changes nothing.
     fn truncate_to(&mut self, epoch: LeaderEpoch, end: Offset) -> bool {
-        let to = match self.epochs.end_of(epoch, self.log.end) {
-            (Some(own), epoch_end) if own == epoch => epoch_end.min(end),
+        let new_end = match self.epochs.end_of(epoch, self.log.end) {
+            (Some(local_epoch), epoch_end) if local_epoch == epoch => epoch_end.min(end),
             // This log has no records of that epoch: all of its later epochs are removed.
             (Some(_), epoch_end) => epoch_end,
             // All epochs in this log are later, and the leader has none of them: nothing is left.
             (None, _) => self.log.start,
         };
-        let to = to.clamp(self.log.start, self.log.end);
-        if to == self.log.end {
+        let new_end = new_end.clamp(self.log.start, self.log.end);
+        if new_end == self.log.end {
             self.stats.answers_malformed += 1;
             return false;
         }
         self.stats.cut += 1;
-        self.epochs.truncate(to);
-        self.log.end = to;
-        self.log.durable = self.log.durable.min(to);
+        self.epochs.truncate(new_end);
+        self.log.end = new_end;
+        self.log.durable = self.log.durable.min(new_end);
         self.log.truncations += 1;
-        self.high_watermark = self.high_watermark.min(to);
-        self.effects.push_back(Effect::Truncate(to));
+        self.high_watermark = self.high_watermark.min(new_end);
+        self.effects.push_back(Effect::Truncate(new_end));
         true
     }
 

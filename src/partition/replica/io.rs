@@ -71,7 +71,7 @@ impl Fetch {
         start
     }
     /// The offset of a fetch that asks only for the start of the leader's log.
-    pub(crate) const BEYOND: Offset = Offset::new(u64::MAX);
+    pub(crate) const START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
 }
 
 /// A leader's response to a fetch.

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError};
-use super::leadership::{Joiner, Leader, PendingProposal, PendingWrite, Progress, Reported};
+use super::leadership::{Joiner, Leader, PendingProposal, PendingWrite, Progress, ReportedOffset};
 use super::produce::Produce;
 use super::producers::Written;
 use super::{Replica, Role};
@@ -30,7 +30,7 @@ impl Replica {
             Some(proposal) => Some(proposal.retry_at),
             None => self.others_in_sync().filter_map(|node| self.lag_deadline(leader, node)).min(),
         };
-        let write_timeout = leader.waiting.iter().map(|write| write.until).min();
+        let write_timeout = leader.pending_writes.iter().map(|write| write.until).min();
         let joiner_timeout = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
         [isr_timeout, write_timeout, joiner_timeout].into_iter().flatten().min()
     }
@@ -54,48 +54,51 @@ impl Replica {
     ///
     /// Otherwise frequent elections would keep such a follower in the ISR, and nothing would commit.
     pub(super) fn update_silent_times(&mut self, now: Instant) {
-        let record = &self.view.partition;
+        let partition = &self.view.partition;
         if let Role::Leader(leader) = &self.role
-            && leader.epoch != record.leader_epoch
+            && leader.epoch != partition.leader_epoch
         {
-            for node in record.in_sync.iter().filter(|node| **node != self.own) {
+            for node in partition.in_sync.iter().filter(|node| **node != self.own) {
                 *self.silent_times.entry(*node).or_default() += now.saturating_since(leader.since);
             }
             self.silent_times.retain(|node, _| !leader.followers.contains_key(node));
         }
-        self.silent_times.retain(|node, _| record.in_sync.contains(node));
+        self.silent_times.retain(|node, _| partition.in_sync.contains(node));
     }
 
     pub(super) fn assert_leader_invariants(&self, leader: &Leader) {
         assert!(leader.start <= self.log.end, "a leader's epoch begins in its log");
-        let last = self.epochs.iter().last();
+        let last_epoch = self.epochs.iter().last();
         assert!(
-            last.is_some_and(|(epoch, _)| epoch == leader.epoch),
+            last_epoch.is_some_and(|(epoch, _)| epoch == leader.epoch),
             "a leader's epoch is the last of its log"
         );
-        let is_proposed = |(node, _): &(NodeId, NodeEpoch)| leader.proposed.contains(node);
+        let is_proposed = |(node, _): &(NodeId, NodeEpoch)| leader.proposed_replicas.contains(node);
         let proposal = leader.proposal.as_ref();
         assert!(
             proposal.is_none_or(|proposal| proposal.alteration.in_sync.iter().all(is_proposed)),
             "a proposed replica counts"
         );
-        let ascends =
-            leader.waiting.iter().zip(leader.waiting.iter().skip(1)).all(|(a, b)| a.first <= b.first);
-        assert!(ascends, "producers wait in the order of their records");
+        let are_writes_ordered = leader
+            .pending_writes
+            .iter()
+            .zip(leader.pending_writes.iter().skip(1))
+            .all(|(a, b)| a.first <= b.first);
+        assert!(are_writes_ordered, "producers wait in the order of their records");
     }
 
-    /// Makes this replica the leader, or lets it continue. `is_record_new` is true if the partition's record has changed.
-    pub(super) fn lead(&mut self, now: Instant, is_record_new: bool) {
-        let record = &self.view.partition;
-        let epoch = record.leader_epoch;
+    /// Makes this replica the leader, or lets it continue. `is_partition_epoch_new` is true if the partition's record has changed.
+    pub(super) fn lead(&mut self, now: Instant, is_partition_epoch_new: bool) {
+        let partition = &self.view.partition;
+        let epoch = partition.leader_epoch;
         match &mut self.role {
             Role::Leader(leader) if leader.epoch == epoch => {
-                if is_record_new {
+                if is_partition_epoch_new {
                     // Proposals for an earlier record cannot be accepted any more.
-                    leader.proposed.clear();
+                    leader.proposed_replicas.clear();
                     leader.proposal = None;
                 }
-                leader.followers.retain(|node, _| record.replicas.contains(node));
+                leader.followers.retain(|node, _| partition.replicas.contains(node));
                 leader.joiners.retain(|node, joiner| self.view.may_join(*node, joiner.session));
             }
             Role::Leader(_) | Role::Follower { .. } | Role::Idle => self.begin_epoch(now, epoch),
@@ -112,7 +115,7 @@ impl Replica {
         // A leader that is elected again without another leader in between has truncated nothing: its producers keep
         // waiting.
         let waiting = match core::mem::replace(&mut self.role, Role::Idle) {
-            Role::Leader(leader) => leader.waiting,
+            Role::Leader(leader) => leader.pending_writes,
             Role::Follower { .. } | Role::Idle => VecDeque::new(),
         };
         self.stats.led += 1;
@@ -129,22 +132,43 @@ impl Replica {
     ///
     /// Panics if `count` is 0.
     pub fn produce(&mut self, produce: Produce) {
-        let Produce { request, acks, until, count, stamp, time, records } = produce;
+        let Produce {
+            request: request_id,
+            acks,
+            until: deadline,
+            count,
+            stamp: producer_sequence,
+            time: timestamp,
+            records,
+        } = produce;
         assert!(count > 0, "a producer has something to write");
         if let Err(error) = self.may_produce(acks) {
             if acks != Acks::None {
-                self.effects.push_back(Effect::Reply { request, result: Err(error) });
+                self.effects.push_back(Effect::Reply { request: request_id, result: Err(error) });
             }
             return;
         }
         let leader = self.role.leader_mut();
-        let batch = Batch { first: self.log.end, epoch: leader.epoch, count, stamp, time, records };
+        let batch = Batch {
+            first: self.log.end,
+            epoch: leader.epoch,
+            count,
+            stamp: producer_sequence,
+            time: timestamp,
+            records,
+        };
         let first = batch.first;
         let end = batch.end();
         self.log.end = end;
         if acks != Acks::None {
             let is_leader_ack = acks == Acks::Leader;
-            leader.waiting.push_back(PendingWrite { request, first, end, is_leader_ack, until });
+            leader.pending_writes.push_back(PendingWrite {
+                request: request_id,
+                first,
+                end,
+                is_leader_ack,
+                until: deadline,
+            });
         }
         self.effects.push_back(Effect::Append(batch));
     }
@@ -152,33 +176,42 @@ impl Replica {
     /// Handles a retry of a batch that is already in the log.
     ///
     /// The producer gets its response once the original batch satisfies `acks`.
-    pub fn produced_before(&mut self, request: RequestId, acks: Acks, until: Instant, written: Written) {
+    pub fn produced_before(
+        &mut self,
+        request_id: RequestId,
+        acks: Acks,
+        deadline: Instant,
+        original_batch: Written,
+    ) {
         let is_leader_ack = acks != Acks::All;
         let acknowledged_end = if is_leader_ack { self.log.durable } else { self.high_watermark };
-        let is_done = written.end() <= acknowledged_end;
+        let is_acknowledged = original_batch.end() <= acknowledged_end;
         let result = match self.may_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
-            _ if is_done => Ok(written.first),
+            _ if is_acknowledged => Ok(original_batch.first),
             Err(_) => Err(ProduceError::NotEnoughReplicasAfterAppend),
             Ok(()) => {
                 let leader = self.role.leader_mut();
-                let first = written.first;
-                let end = written.end();
-                let position = leader.waiting.partition_point(|write| write.first <= first);
-                leader.waiting.insert(position, PendingWrite { request, first, end, is_leader_ack, until });
+                let first = original_batch.first;
+                let end = original_batch.end();
+                let position = leader.pending_writes.partition_point(|write| write.first <= first);
+                leader.pending_writes.insert(
+                    position,
+                    PendingWrite { request: request_id, first, end, is_leader_ack, until: deadline },
+                );
                 return;
             }
         };
-        self.effects.push_back(Effect::Reply { request, result });
+        self.effects.push_back(Effect::Reply { request: request_id, result });
     }
 
     /// Checks that this replica leads, and has the in-sync replicas that `acks` needs.
     pub(crate) fn may_produce(&self, acks: Acks) -> Result<(), ProduceError> {
-        let record = &self.view.partition;
+        let partition = &self.view.partition;
         if !matches!(self.role, Role::Leader(_)) {
-            return Err(ProduceError::NotLeader { leader: record.leader, epoch: record.leader_epoch });
+            return Err(ProduceError::NotLeader { leader: partition.leader, epoch: partition.leader_epoch });
         }
-        let in_sync = record.in_sync.len();
+        let in_sync = partition.in_sync.len();
         let min_in_sync = self.view.min_in_sync;
         if acks == Acks::All && in_sync < min_in_sync {
             return Err(ProduceError::NotEnoughReplicas { in_sync, min_in_sync });
@@ -189,52 +222,58 @@ impl Replica {
     /// Handles a fetch: records the follower's progress, and returns the response.
     ///
     /// If the logs match, the caller attaches the records starting at the fetch offset.
-    pub fn serve(&mut self, now: Instant, from: NodeId, fetch: Fetch) -> Fetched {
-        let answer = self.answer_to(now, from, &fetch).unwrap_or_else(Answer::Refused);
+    pub fn serve(&mut self, now: Instant, follower: NodeId, fetch: Fetch) -> Fetched {
+        let answer = self.answer_fetch(now, follower, &fetch).unwrap_or_else(Answer::Refused);
         Fetched { fetch, answer }
     }
 
-    fn answer_to(&mut self, now: Instant, from: NodeId, fetch: &Fetch) -> Result<Answer, FetchRefusal> {
-        self.check_fetch(from, fetch)?;
-        if fetch.at == Fetch::BEYOND {
-            self.record_start(now, from, fetch);
+    fn answer_fetch(
+        &mut self,
+        now: Instant,
+        follower: NodeId,
+        fetch: &Fetch,
+    ) -> Result<Answer, FetchRefusal> {
+        self.check_fetch(follower, fetch)?;
+        if fetch.at == Fetch::START_QUERY_OFFSET {
+            self.record_log_start(now, follower, fetch);
         }
-        let mismatch = self.compare(fetch);
+        let mismatch = self.find_mismatch(fetch);
         // A follower that is merely behind the start of the log is catching up, too.
         if mismatch.is_none() || fetch.at < self.log.start {
-            self.record_joiner(now, from, fetch);
+            self.record_joiner(now, follower, fetch);
         }
         if let Some(answer) = mismatch {
             return Ok(answer);
         }
-        self.record_progress(now, from, fetch);
-        self.propose_isr_expansion(now, from);
+        self.record_progress(now, follower, fetch);
+        self.propose_isr_expansion(now, follower);
         // The records that this follower has may complete a commit.
         self.advance_high_watermark();
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
 
     /// Returns whether the follower has sent a later fetch before this one arrived. Once its log matches, it only grows.
-    pub(crate) fn is_overtaken(&self, from: NodeId, fetch: &Fetch) -> bool {
+    pub(crate) fn is_overtaken(&self, follower: NodeId, fetch: &Fetch) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_later =
             |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end.offset;
-        fetch.leader_epoch == leader.epoch && leader.followers.get(&from).is_some_and(is_later)
+        fetch.leader_epoch == leader.epoch && leader.followers.get(&follower).is_some_and(is_later)
     }
 
     /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
     #[must_use]
-    pub fn serve_again(&self, from: NodeId, fetch: Fetch) -> Fetched {
-        let matches = Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
-        let answer = match self.check_fetch(from, &fetch) {
-            Ok(()) => self.compare(&fetch).unwrap_or(matches),
+    pub fn serve_again(&self, follower: NodeId, fetch: Fetch) -> Fetched {
+        let answer_if_matching =
+            Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
+        let answer = match self.check_fetch(follower, &fetch) {
+            Ok(()) => self.find_mismatch(&fetch).unwrap_or(answer_if_matching),
             Err(refusal) => Answer::Refused(refusal),
         };
         Fetched { fetch, answer }
     }
 
     /// Checks that this replica can answer a fetch.
-    fn check_fetch(&self, from: NodeId, fetch: &Fetch) -> Result<(), FetchRefusal> {
+    fn check_fetch(&self, follower: NodeId, fetch: &Fetch) -> Result<(), FetchRefusal> {
         let Role::Leader(leader) = &self.role else { return Err(FetchRefusal::NotLeader) };
         let current = leader.epoch;
         if fetch.leader_epoch < current {
@@ -243,12 +282,12 @@ impl Replica {
         if fetch.leader_epoch > current {
             return Err(FetchRefusal::EpochUnknown { current });
         }
-        if from == self.own || !self.view.partition.replicas.contains(&from) {
+        if follower == self.own || !self.view.partition.replicas.contains(&follower) {
             return Err(FetchRefusal::ReplicaUnknown);
         }
         // Records that an earlier process of the follower had may be gone (KIP-903).
-        let registered_session = self.view.session(from);
-        let last_fetch_session = leader.followers.get(&from).map(|progress| progress.session);
+        let registered_session = self.view.session(follower);
+        let last_fetch_session = leader.followers.get(&follower).map(|progress| progress.session);
         let is_newer = |session: NodeEpoch| fetch.session < session;
         if registered_session.is_some_and(is_newer) || last_fetch_session.is_some_and(is_newer) {
             return Err(FetchRefusal::SessionEnded);
@@ -257,76 +296,83 @@ impl Replica {
     }
 
     /// Returns the answer for a follower whose log is not a prefix of this one, or `None` if it is.
-    fn compare(&self, fetch: &Fetch) -> Option<Answer> {
+    fn find_mismatch(&self, fetch: &Fetch) -> Option<Answer> {
         let start = self.log.start;
         if fetch.at < start {
             return Some(Answer::OutOfRange { start });
         }
-        if let Some(last) = fetch.last_epoch {
-            let (epoch, end) = self.epochs.end_of(last, self.log.end);
+        if let Some(last_epoch) = fetch.last_epoch {
+            let (epoch, end) = self.epochs.end_of(last_epoch, self.log.end);
             let Some(epoch) = epoch else {
                 // Only later epochs are left in this log. The follower's records before them may differ from those that
                 // were here, and there is nothing left to compare them with.
                 return Some(Answer::OutOfRange { start });
             };
-            if epoch < last || end < fetch.at {
+            if epoch < last_epoch || end < fetch.at {
                 return Some(Answer::Diverges { epoch, end });
             }
         }
         (fetch.at > self.log.end).then_some(Answer::OutOfRange { start })
     }
 
-    fn record_progress(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+    fn record_progress(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
-        let before = leader.followers.get(&from).filter(|progress| progress.session == fetch.session);
-        let start =
-            Reported::next(before.map(|progress| progress.start), now, fetch.log_start(), self.log.start);
-        let end = Reported::next(before.map(|progress| progress.end), now, fetch.at, self.log.end);
-        leader.followers.insert(from, Progress { session: fetch.session, start, end });
+        let previous = leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
+        let start = ReportedOffset::next(
+            previous.map(|progress| progress.start),
+            now,
+            fetch.log_start(),
+            self.log.start,
+        );
+        let end = ReportedOffset::next(previous.map(|progress| progress.end), now, fetch.at, self.log.end);
+        leader.followers.insert(follower, Progress { session: fetch.session, start, end });
     }
 
-    fn record_joiner(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
-        if self.view.may_join(from, fetch.session) {
+    fn record_joiner(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
+        if self.view.may_join(follower, fetch.session) {
             let joiners = &mut self.role.leader_mut().joiners;
-            let joiner = joiners.entry(from).or_insert_with(|| Joiner::new(now, fetch, self.log.end));
+            let joiner = joiners.entry(follower).or_insert_with(|| Joiner::new(now, fetch, self.log.end));
             joiner.on_fetch(now, fetch.at, self.log.offsets(), self.settings.lag_max);
         }
     }
 
     /// Records the start of a follower that fetches no records, if its log has matched in this epoch.
-    fn record_start(&mut self, now: Instant, from: NodeId, fetch: &Fetch) {
+    fn record_log_start(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         let leader = self.role.leader_mut();
-        if let Some(progress) = leader.followers.get_mut(&from)
+        if let Some(progress) = leader.followers.get_mut(&follower)
             && progress.session == fetch.session
         {
             let start = fetch.log_start().max(progress.start.offset);
-            progress.start = Reported::next(Some(progress.start), now, start, self.log.start);
+            progress.start = ReportedOffset::next(Some(progress.start), now, start, self.log.start);
             self.advance_high_watermark();
         }
     }
 
     /// Proposes to add a follower to the ISR if it has caught up (KIP-497, KIP-903).
-    fn propose_isr_expansion(&mut self, now: Instant, from: NodeId) {
+    fn propose_isr_expansion(&mut self, now: Instant, follower: NodeId) {
         let leader = self.role.leader();
-        let record = &self.view.partition;
-        let progress = leader.followers.get(&from).expect("the progress of the fetch was recorded");
+        let partition = &self.view.partition;
+        let progress = leader.followers.get(&follower).expect("the progress of the fetch was recorded");
         // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
         let has_open_proposal = leader.proposal.is_some();
-        let may_join = self.view.may_join(from, progress.session);
+        let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
-        let has_committed = progress.end.offset >= self.high_watermark.max(leader.start)
+        let has_committed_records = progress.end.offset >= self.high_watermark.max(leader.start)
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
         let keeps_up = progress.end.offset == self.log.end
-            || progress.end.caught_up.is_some_and(|at| now < at + self.settings.lag_max);
-        let is_in_sync = has_committed && keeps_up;
+            || progress
+                .end
+                .caught_up_at
+                .is_some_and(|caught_up_at| now < caught_up_at + self.settings.lag_max);
+        let is_in_sync = has_committed_records && keeps_up;
         if has_open_proposal || !may_join || !is_in_sync {
             return;
         }
-        let mut in_sync = record.in_sync.clone();
-        in_sync.push(from);
+        let mut in_sync = partition.in_sync.clone();
+        in_sync.push(follower);
         self.stats.admitted += 1;
         self.propose(now, in_sync, EarlierProposals::Keep);
     }
@@ -334,18 +380,18 @@ impl Replica {
     /// Proposes the replicas in sync to the controller. From now on each of them counts for the high watermark.
     fn propose(&mut self, now: Instant, in_sync: Vec<NodeId>, earlier_proposals: EarlierProposals) {
         let leader = self.role.leader_mut();
-        let session = |node: NodeId| Some((node, self.view.session(node)?));
+        let with_session = |node: NodeId| Some((node, self.view.session(node)?));
         let alteration = Alteration {
             partition: self.id,
             leader: self.own,
             node_epoch: self.session,
             leader_epoch: leader.epoch,
             epoch: self.view.partition.epoch,
-            in_sync: in_sync.iter().filter_map(|node| session(*node)).collect(),
+            in_sync: in_sync.iter().filter_map(|node| with_session(*node)).collect(),
             is_recovered: true,
             voids_earlier: earlier_proposals == EarlierProposals::Invalidate,
         };
-        leader.proposed.extend(in_sync);
+        leader.proposed_replicas.extend(in_sync);
         leader.proposal = Some(PendingProposal {
             alteration: alteration.clone(),
             retry_at: now + self.settings.proposal_timeout,
@@ -409,13 +455,15 @@ impl Replica {
 
     fn propose_isr_shrink(&mut self, now: Instant) {
         let leader = self.role.leader();
-        let lags =
-            |node: NodeId| node != self.own && self.lag_deadline(leader, node).is_some_and(|due| due <= now);
+        let is_lagging = |node: NodeId| {
+            node != self.own && self.lag_deadline(leader, node).is_some_and(|deadline| deadline <= now)
+        };
         let in_sync = &self.view.partition.in_sync;
-        let remaining: Vec<NodeId> = in_sync.iter().copied().filter(|node| !lags(*node)).collect();
-        if remaining.len() < in_sync.len() {
+        let remaining_members: Vec<NodeId> =
+            in_sync.iter().copied().filter(|node| !is_lagging(*node)).collect();
+        if remaining_members.len() < in_sync.len() {
             self.stats.put_out += 1;
-            self.propose(now, remaining, EarlierProposals::Keep);
+            self.propose(now, remaining_members, EarlierProposals::Keep);
         }
     }
 
@@ -440,20 +488,20 @@ impl Replica {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             return;
         }
-        let counted = self.others_in_sync().chain(leader.proposed.iter().copied());
-        let mut start = self.log.durable_start;
-        let mut end = self.log.durable;
-        for node in counted.chain(leader.awaited()).filter(|node| *node != self.own) {
+        let counted_replicas = self.others_in_sync().chain(leader.proposed_replicas.iter().copied());
+        let mut committed_start = self.log.durable_start;
+        let mut committed_end = self.log.durable;
+        for node in counted_replicas.chain(leader.awaited_joiners()).filter(|node| *node != self.own) {
             let Some(progress) = leader.followers.get(&node) else { return };
-            start = start.min(progress.start.offset);
-            end = end.min(progress.end.offset);
+            committed_start = committed_start.min(progress.start.offset);
+            committed_end = committed_end.min(progress.end.offset);
         }
         let leader = self.role.leader_mut();
-        leader.committed_start = Some(leader.committed_start.unwrap_or_default().max(start));
-        if end > self.high_watermark {
-            self.high_watermark = end;
-            self.effects.push_back(Effect::Committed(end));
-            self.acknowledge(|write| write.end <= end);
+        leader.committed_start = Some(leader.committed_start.unwrap_or_default().max(committed_start));
+        if committed_end > self.high_watermark {
+            self.high_watermark = committed_end;
+            self.effects.push_back(Effect::Committed(committed_end));
+            self.acknowledge(|write| write.end <= committed_end);
         }
     }
 
@@ -464,11 +512,11 @@ impl Replica {
     }
 
     fn acknowledge(&mut self, is_done: impl Fn(&PendingWrite) -> bool) {
-        self.answer(is_done, |write| Ok(write.first));
+        self.reply_to_writes(is_done, |write| Ok(write.first));
     }
 
     fn fail_waiting(&mut self, should_fail: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
-        self.answer(should_fail, |_| Err(error));
+        self.reply_to_writes(should_fail, |_| Err(error));
     }
 
     /// Answers producers that wait for a commit if too few replicas are in sync. Nothing is committed then, for an
@@ -479,20 +527,20 @@ impl Replica {
         }
     }
 
-    fn answer(
+    fn reply_to_writes(
         &mut self,
         is_selected: impl Fn(&PendingWrite) -> bool,
         result: impl Fn(&PendingWrite) -> Result<Offset, ProduceError>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.waiting.iter().any(&is_selected) {
+        if !leader.pending_writes.iter().any(&is_selected) {
             return;
         }
-        for write in core::mem::take(&mut leader.waiting) {
+        for write in core::mem::take(&mut leader.pending_writes) {
             if is_selected(&write) {
                 self.effects.push_back(Effect::Reply { request: write.request, result: result(&write) });
             } else {
-                leader.waiting.push_back(write);
+                leader.pending_writes.push_back(write);
             }
         }
     }

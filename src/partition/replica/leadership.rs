@@ -19,7 +19,7 @@ pub(super) struct Leader {
     /// Offset at which the leader's epoch begins in the log.
     pub(super) start: Offset,
     /// Start of the log when the epoch began.
-    inherited_start: Offset,
+    inherited_log_start: Offset,
     /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
     pub(super) committed_start: Option<Offset>,
     /// Time at which this replica began to lead in this epoch.
@@ -31,11 +31,11 @@ pub(super) struct Leader {
     pub(super) joiners: SortedMap<NodeId, Joiner>,
     /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
     /// accepted.
-    pub(super) proposed: BTreeSet<NodeId>,
+    pub(super) proposed_replicas: BTreeSet<NodeId>,
     /// Latest proposal while its outcome is unknown.
     pub(super) proposal: Option<PendingProposal>,
     /// Waiting producers, in the order of their records.
-    pub(super) waiting: VecDeque<PendingWrite>,
+    pub(super) pending_writes: VecDeque<PendingWrite>,
 }
 
 /// A proposed ISR change.
@@ -50,42 +50,42 @@ pub(super) struct PendingProposal {
 pub(super) struct Progress {
     pub(super) session: NodeEpoch,
     /// Offset before which the follower has durably deleted everything.
-    pub(super) start: Reported,
+    pub(super) start: ReportedOffset,
     /// Offset before which the follower has everything on its disk.
-    pub(super) end: Reported,
+    pub(super) end: ReportedOffset,
 }
 
 /// The start or the end of a follower's log, as it has last reported it.
 ///
 /// Lag is measured in *rounds*. A round ends when the follower reaches the offset that the leader had when the round began.
 #[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
-pub(super) struct Reported {
+pub(super) struct ReportedOffset {
     pub(super) offset: Offset,
     /// Time at which the current round began.
-    at: Instant,
+    round_started_at: Instant,
     /// The leader's own offset at that time.
     leader_offset: Offset,
     /// Time at which the follower was last level with the leader.
-    pub(super) caught_up: Option<Instant>,
+    pub(super) caught_up_at: Option<Instant>,
 }
 
-impl Reported {
-    /// Returns the report that follows the one `before`.
+impl ReportedOffset {
+    /// Returns the report that follows the one `previous`.
     pub(super) fn next(
-        before: Option<Reported>,
+        previous: Option<ReportedOffset>,
         now: Instant,
         offset: Offset,
         leader_offset: Offset,
-    ) -> Reported {
-        let caught_up = match before {
+    ) -> ReportedOffset {
+        let caught_up = match previous {
             _ if offset >= leader_offset => Some(now),
             // The follower has everything that was there when the round began. So it counts as caught up at that time.
-            Some(before) if offset >= before.leader_offset => Some(before.at),
+            Some(previous) if offset >= previous.leader_offset => Some(previous.round_started_at),
             // Responses are pipelined, so a round can take many reports.
-            Some(before) => return Reported { offset, ..before },
+            Some(previous) => return ReportedOffset { offset, ..previous },
             None => None,
         };
-        Reported { offset, at: now, leader_offset, caught_up }
+        ReportedOffset { offset, round_started_at: now, leader_offset, caught_up_at: caught_up }
     }
 }
 
@@ -98,10 +98,10 @@ impl Reported {
 pub(super) struct Joiner {
     pub(super) session: NodeEpoch,
     /// Offset of its last fetch.
-    fetched: Offset,
+    fetch_offset: Offset,
     /// Offset of the first record that it still has to copy.
-    next_needed: Reported,
-    /// Duration of its last complete round. See [`Reported`].
+    next_needed: ReportedOffset,
+    /// Duration of its last complete round. See [`ReportedOffset`].
     last_round: Option<Duration>,
     /// Time until which commits wait for it. An ISR member would be removed then.
     pub(super) awaited_until: Option<Instant>,
@@ -109,10 +109,10 @@ pub(super) struct Joiner {
 
 impl Joiner {
     pub(super) fn new(now: Instant, fetch: &Fetch, log_end: Offset) -> Joiner {
-        let next_needed = Reported::next(None, now, fetch.at, log_end);
+        let next_needed = ReportedOffset::next(None, now, fetch.at, log_end);
         Joiner {
             session: fetch.session,
-            fetched: fetch.at,
+            fetch_offset: fetch.at,
             next_needed,
             last_round: None,
             awaited_until: None,
@@ -120,25 +120,31 @@ impl Joiner {
     }
 
     /// Handles a fetch at an offset. A repeated one shows no progress: the follower may not hear the responses.
-    pub(super) fn on_fetch(&mut self, now: Instant, at: Offset, log: Range<Offset>, lag_max: Duration) {
-        if at <= self.fetched {
+    pub(super) fn on_fetch(
+        &mut self,
+        now: Instant,
+        fetch_offset: Offset,
+        log: Range<Offset>,
+        lag_max: Duration,
+    ) {
+        if fetch_offset <= self.fetch_offset {
             return;
         }
-        self.fetched = at;
-        let before = self.next_needed;
-        self.next_needed = Reported::next(Some(before), now, at.max(log.start), log.end);
-        let is_round_complete = self.next_needed.offset >= before.leader_offset;
+        self.fetch_offset = fetch_offset;
+        let previous = self.next_needed;
+        self.next_needed = ReportedOffset::next(Some(previous), now, fetch_offset.max(log.start), log.end);
+        let is_round_complete = self.next_needed.offset >= previous.leader_offset;
         if !is_round_complete {
             return;
         }
-        let round = now.saturating_since(before.at);
-        let is_steady = self.last_round.is_some_and(|last| last <= round);
-        self.last_round = Some(round);
+        let round_duration = now.saturating_since(previous.round_started_at);
+        let is_steady = self.last_round.is_some_and(|last_round| last_round <= round_duration);
+        self.last_round = Some(round_duration);
         // The deadline counts from the start of this round, so the next one has to fit, too.
-        let do_two_rounds_fit = round < lag_max / 2;
+        let do_two_rounds_fit = round_duration < lag_max / 2;
         let is_awaited = self.awaited_until.is_some();
         if do_two_rounds_fit && (is_steady || is_awaited) {
-            self.awaited_until = Some(before.at + lag_max);
+            self.awaited_until = Some(previous.round_started_at + lag_max);
         }
     }
 }
@@ -167,19 +173,19 @@ impl Leader {
         Leader {
             epoch,
             start: log.end,
-            inherited_start: log.start,
+            inherited_log_start: log.start,
             committed_start: None,
             since,
             followers: SortedMap::new(),
             joiners: SortedMap::new(),
-            proposed: BTreeSet::new(),
+            proposed_replicas: BTreeSet::new(),
             proposal: None,
-            waiting,
+            pending_writes: waiting,
         }
     }
 
     pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
-        self.waiting.into_iter().map(|waiting| waiting.request)
+        self.pending_writes.into_iter().map(|write| write.request)
     }
 
     /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
@@ -187,22 +193,22 @@ impl Leader {
     /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
     pub(super) fn lags_since(&self, node: NodeId, log: Range<Offset>) -> Option<Instant> {
         let Some(progress) = self.followers.get(&node) else { return Some(self.since) };
-        let since = |reported: Reported, leader_offset: Offset| {
-            let caught_up = reported.caught_up.map_or(self.since, |at| at.max(self.since));
+        let lag_start = |reported: ReportedOffset, leader_offset: Offset| {
+            let caught_up = reported.caught_up_at.map_or(self.since, |time| time.max(self.since));
             (reported.offset < leader_offset).then_some(caught_up)
         };
-        let lacks_deletion_since = since(progress.start, log.start);
-        let lacks_record_since = since(progress.end, log.end);
+        let lacks_deletion_since = lag_start(progress.start, log.start);
+        let lacks_record_since = lag_start(progress.end, log.end);
         [lacks_deletion_since, lacks_record_since].into_iter().flatten().min()
     }
 
     /// Returns the followers outside the ISR for which commits wait.
-    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn awaited_joiners(&self) -> impl Iterator<Item = NodeId> {
         self.joiners.iter().filter(|(_, joiner)| joiner.awaited_until.is_some()).map(|(node, _)| *node)
     }
 
     /// Returns the log start offset that a follower needs in order to join the ISR. It covers all committed deletions.
     pub(super) fn required_start(&self) -> Offset {
-        self.committed_start.unwrap_or_default().max(self.inherited_start)
+        self.committed_start.unwrap_or_default().max(self.inherited_log_start)
     }
 }

@@ -332,8 +332,8 @@ impl Replica {
             is_removed: false,
             stats: Stats::default(),
         };
-        let is_record_new = true;
-        replica.update_role(now, is_record_new);
+        let is_partition_epoch_new = true;
+        replica.update_role(now, is_partition_epoch_new);
         replica
     }
 
@@ -345,26 +345,26 @@ impl Replica {
         if self.is_removed || view.partition.epoch < self.view.partition.epoch {
             return;
         }
-        let is_record_new = view.partition.epoch > self.view.partition.epoch;
+        let is_partition_epoch_new = view.partition.epoch > self.view.partition.epoch;
         self.view = view;
         self.update_silent_times(now);
-        self.update_role(now, is_record_new);
+        self.update_role(now, is_partition_epoch_new);
     }
 
-    fn update_role(&mut self, now: Instant, is_record_new: bool) {
-        let record = &self.view.partition;
+    fn update_role(&mut self, now: Instant, is_partition_epoch_new: bool) {
+        let partition = &self.view.partition;
         if self.view.session(self.own) != Some(self.session) {
             // Another process has registered as this node. Or the view is older than this session, and the replica may
             // have been added since.
             self.step_down();
-        } else if !record.replicas.contains(&self.own) {
-            let removed = Effect::Removed(record.epoch);
+        } else if !partition.replicas.contains(&self.own) {
+            let removed = Effect::Removed(partition.epoch);
             self.step_down();
             self.effects.push_back(removed);
             self.is_removed = true;
         } else {
-            match record.leader {
-                Some(leader) if leader == self.own => self.lead(now, is_record_new),
+            match partition.leader {
+                Some(leader) if leader == self.own => self.lead(now, is_partition_epoch_new),
                 Some(leader) => self.follow(leader),
                 None => self.step_down(),
             }
@@ -374,10 +374,10 @@ impl Replica {
     /// Ends the leadership, if this replica leads. Waiting producers get an error: the outcome is unknown.
     pub(super) fn step_down(&mut self) {
         let Role::Leader(leader) = core::mem::replace(&mut self.role, Role::Idle) else { return };
-        let record = &self.view.partition;
-        let error = ProduceError::Deposed { leader: record.leader, epoch: record.leader_epoch };
-        for request in leader.into_requests() {
-            self.effects.push_back(Effect::Reply { request, result: Err(error) });
+        let partition = &self.view.partition;
+        let error = ProduceError::Deposed { leader: partition.leader, epoch: partition.leader_epoch };
+        for request_id in leader.into_requests() {
+            self.effects.push_back(Effect::Reply { request: request_id, result: Err(error) });
         }
     }
 
@@ -415,8 +415,8 @@ impl Replica {
     /// A follower outside the ISR does not empty its log before it has compared it with that of a new leader.
     pub fn trim(&mut self, start: Offset) -> Offset {
         let start = start.min(self.high_watermark).min(self.log.durable);
-        let is_needed = start == self.log.end && self.may_have_other_history();
-        if start > self.log.start && !is_needed {
+        let must_keep_last_records = start == self.log.end && self.may_have_diverged();
+        if start > self.log.start && !must_keep_last_records {
             self.log.start = start;
             self.epochs.trim(start);
             self.effects.push_back(Effect::Trim(start));

@@ -56,7 +56,7 @@ const UNCOMMITTED_MAX: usize = 1024;
 pub struct Producers {
     by_producer: SortedMap<ProducerId, VecDeque<Written>>,
     /// Producers by the offset of their last batch.
-    last: SortedMap<Offset, ProducerId>,
+    by_last_offset: SortedMap<Offset, ProducerId>,
 }
 
 /// A batch in the log.
@@ -99,7 +99,7 @@ pub enum Sequel {
 impl Producers {
     /// Returns the offset after the last batch of any producer.
     pub(crate) fn end(&self) -> Offset {
-        let Some(last_producer) = self.last.values().next_back() else { return Offset::default() };
+        let Some(last_producer) = self.by_last_offset.values().next_back() else { return Offset::default() };
         self.last_batch_of(*last_producer).map(Written::end).unwrap_or_default()
     }
 
@@ -109,29 +109,30 @@ impl Producers {
 
     /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
-    pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
-        let Some(batches) = self.by_producer.get(&stamp.producer) else { return Sequel::Next };
-        let is_original = |batch: &&Written| batch.sequence == stamp.sequence && batch.count == count;
+    pub fn judge(&self, producer_sequence: Stamp, count: u32) -> Sequel {
+        let Some(batches) = self.by_producer.get(&producer_sequence.producer) else { return Sequel::Next };
+        let is_original =
+            |batch: &&Written| batch.sequence == producer_sequence.sequence && batch.count == count;
         if let Some(original) = batches.iter().rev().find(is_original) {
             return Sequel::Repeats(*original);
         }
-        let expected = batches.back().map_or(stamp.sequence, Written::next_sequence);
-        if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
+        let expected = batches.back().map_or(producer_sequence.sequence, Written::next_sequence);
+        if expected == producer_sequence.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
 
     /// Checks the sequence number of a batch from a pipelining producer.
     ///
     /// Unlike in [`judge`](Producers::judge), the producer may skip the numbers of batches that have failed.
-    pub(crate) fn check_with_fencing(&self, stamp: Stamp, count: u32) -> Sequel {
-        if let repeats @ Sequel::Repeats(_) = self.judge(stamp, count) {
-            return repeats;
+    pub(crate) fn check_with_fencing(&self, producer_sequence: Stamp, count: u32) -> Sequel {
+        if let duplicate @ Sequel::Repeats(_) = self.judge(producer_sequence, count) {
+            return duplicate;
         }
-        let first_slot = stamp.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
+        let first_slot = producer_sequence.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
         let last_slot = first_slot + (PRODUCER_SLOTS - 1);
         let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
         let next_sequence = slots.filter_map(|(_, batches)| batches.back()).map(Written::next_sequence).max();
         match next_sequence {
-            Some(expected) if stamp.sequence < expected => Sequel::Gap { expected },
+            Some(expected) if producer_sequence.sequence < expected => Sequel::Gap { expected },
             Some(_) | None => Sequel::Next,
         }
     }
@@ -139,7 +140,7 @@ impl Producers {
     /// Returns the remembered batches that lie within some offsets, in the order of the log.
     pub(crate) fn within(&self, offsets: Range<Offset>) -> Vec<(ProducerId, Written)> {
         let mut batches_within = Vec::new();
-        for (_, producer) in self.last.range(offsets.start..) {
+        for (_, producer) in self.by_last_offset.range(offsets.start..) {
             let Some(batches) = self.by_producer.get(producer) else { continue };
             for batch in batches {
                 if offsets.start <= batch.first && batch.end() <= offsets.end {
@@ -152,31 +153,32 @@ impl Producers {
     }
 
     /// Returns whether the log contains the batch with this sequence number, or a later one of its producer.
-    pub(crate) fn contains(&self, stamp: Stamp) -> bool {
-        self.last_batch_of(stamp.producer).is_some_and(|last| stamp.sequence <= last.sequence)
+    pub(crate) fn contains(&self, producer_sequence: Stamp) -> bool {
+        self.last_batch_of(producer_sequence.producer)
+            .is_some_and(|last_batch| producer_sequence.sequence <= last_batch.sequence)
     }
 
     /// Adds a batch that was appended to the log. Everything before `committed` is safe from truncation.
     pub fn note(&mut self, batch: &Batch, committed: Offset) {
-        if let Some(stamp) = batch.stamp {
-            self.add(stamp, batch.first, batch.count, committed);
+        if let Some(producer_sequence) = batch.stamp {
+            self.add(producer_sequence, batch.first, batch.count, committed);
         }
     }
 
     /// Adds a batch as [`note`](Producers::note) does, but without its records.
-    pub fn add(&mut self, stamp: Stamp, first: Offset, count: u32, committed: Offset) {
-        let written = self.by_producer.entry(stamp.producer).or_default();
-        if let Some(before) = written.back() {
-            self.last.remove(&before.first);
+    pub fn add(&mut self, producer_sequence: Stamp, first: Offset, count: u32, committed: Offset) {
+        let batches = self.by_producer.entry(producer_sequence.producer).or_default();
+        if let Some(previous_batch) = batches.back() {
+            self.by_last_offset.remove(&previous_batch.first);
         }
-        written.push_back(Written { sequence: stamp.sequence, first, count });
+        batches.push_back(Written { sequence: producer_sequence.sequence, first, count });
         // Of the committed batches, only the last one can be retried.
-        while written.get(1).is_some_and(|second| second.end() <= committed) {
-            written.pop_front();
+        while batches.get(1).is_some_and(|second| second.end() <= committed) {
+            batches.pop_front();
         }
-        self.last.insert(first, stamp.producer);
+        self.by_last_offset.insert(first, producer_sequence.producer);
         if self.by_producer.len() > PRODUCERS_MAX
-            && let Some((_, producer)) = self.last.pop_first()
+            && let Some((_, producer)) = self.by_last_offset.pop_first()
         {
             self.by_producer.remove(&producer);
         }
@@ -184,23 +186,23 @@ impl Producers {
 
     /// Forgets all but the last few batches of a producer, and those that a truncation can make its last.
     pub(crate) fn keep_recent(&mut self, producer: ProducerId, committed: Offset) {
-        if let Some(written) = self.by_producer.get_mut(&producer) {
-            forget_old(written, committed);
+        if let Some(batches) = self.by_producer.get_mut(&producer) {
+            forget_old(batches, committed);
         }
     }
 
     /// Applies [`keep_recent`](Producers::keep_recent) to the producers that the commit of these offsets can affect.
     pub(crate) fn commit(&mut self, offsets: Range<Offset>) {
-        for (_, producer) in self.last.range(offsets.start..) {
-            if let Some(written) = self.by_producer.get_mut(producer) {
-                forget_old(written, offsets.end);
+        for (_, producer) in self.by_last_offset.range(offsets.start..) {
+            if let Some(batches) = self.by_producer.get_mut(producer) {
+                forget_old(batches, offsets.end);
             }
         }
     }
 
     /// Adds the batches of a later part of the log.
     pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
-        for producer in later.last.values() {
+        for producer in later.by_last_offset.values() {
             let Some(batches) = later.by_producer.get(producer) else { continue };
             for Written { sequence, first, count } in batches.iter().copied() {
                 self.add(Stamp { producer: *producer, sequence }, first, count, committed);
@@ -210,24 +212,25 @@ impl Producers {
 
     /// Forgets the producers that have no record from `start` on.
     pub(crate) fn trim(&mut self, start: Offset) {
-        while let Some((_, oldest)) = self.last.first_key_value()
-            && self.last_batch_of(*oldest).is_none_or(|last| last.end() <= start)
+        while let Some((_, oldest_producer)) = self.by_last_offset.first_key_value()
+            && self.last_batch_of(*oldest_producer).is_none_or(|last_batch| last_batch.end() <= start)
         {
-            self.by_producer.remove(oldest);
-            self.last.pop_first();
+            self.by_producer.remove(oldest_producer);
+            self.by_last_offset.pop_first();
         }
     }
 
     /// Removes the batches beyond `end`, after the log was truncated to `end`.
     pub fn truncate(&mut self, end: Offset) {
-        let mut changed: Vec<ProducerId> = self.last.split_off(&end).into_values().collect();
+        let mut affected_producers: Vec<ProducerId> =
+            self.by_last_offset.split_off(&end).into_values().collect();
         // The last batch that begins before the end may reach beyond it.
-        changed.extend(self.last.pop_last().map(|(_, producer)| producer));
-        for producer in changed {
-            let Some(written) = self.by_producer.get_mut(&producer) else { continue };
-            written.retain(|batch| batch.end() <= end);
-            if let Some(last) = written.back() {
-                self.last.insert(last.first, producer);
+        affected_producers.extend(self.by_last_offset.pop_last().map(|(_, producer)| producer));
+        for producer in affected_producers {
+            let Some(batches) = self.by_producer.get_mut(&producer) else { continue };
+            batches.retain(|batch| batch.end() <= end);
+            if let Some(last_batch) = batches.back() {
+                self.by_last_offset.insert(last_batch.first, producer);
             } else {
                 self.by_producer.remove(&producer);
             }
@@ -241,12 +244,12 @@ impl Producers {
 }
 
 /// Removes the batches of one producer that a summary does not need.
-fn forget_old(written: &mut VecDeque<Written>, committed: Offset) {
+fn forget_old(batches: &mut VecDeque<Written>, committed: Offset) {
     // A slot is reused after a timeout, so it can have many uncommitted batches.
-    let uncommitted = written.len() - written.partition_point(|batch| batch.end() <= committed);
+    let uncommitted_count = batches.len() - batches.partition_point(|batch| batch.end() <= committed);
     // A truncation can make the batch before the uncommitted ones the last one again.
-    let kept = RECENT_BATCHES.max(uncommitted.min(UNCOMMITTED_MAX) + 1);
-    written.drain(..written.len().saturating_sub(kept));
+    let kept_count = RECENT_BATCHES.max(uncommitted_count.min(UNCOMMITTED_MAX) + 1);
+    batches.drain(..batches.len().saturating_sub(kept_count));
 }
 
 #[cfg(test)]
@@ -328,7 +331,7 @@ mod tests {
             producers.add(stamp(7, number + 1), offset(10_000 + number), 1, offset(0));
         }
         assert!(producers.by_producer.len() <= PRODUCERS_MAX);
-        assert_eq!(producers.by_producer.len(), producers.last.len());
+        assert_eq!(producers.by_producer.len(), producers.by_last_offset.len());
         assert_eq!(producers.judge(stamp(0, 9), 1), Sequel::Next);
         assert_matches!(producers.judge(stamp(4999, 0), 1), Sequel::Repeats(_));
         assert_matches!(producers.judge(stamp(7, 5000), 1), Sequel::Repeats(_));

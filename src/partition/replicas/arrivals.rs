@@ -9,20 +9,20 @@ use crate::base::time::Instant;
 pub(super) struct Arrivals {
     is_enabled: bool,
     /// Arrival times of the requests that have no response yet.
-    waiting: SortedMap<RequestId, Instant>,
+    pending: SortedMap<RequestId, Instant>,
     /// Arrival times of the batches that were answered since the driver last asked.
     answered: Vec<Instant>,
 }
 
 impl Arrivals {
-    pub(super) fn begin(&mut self, request: RequestId, now: Instant) {
+    pub(super) fn begin(&mut self, request_id: RequestId, now: Instant) {
         if self.is_enabled {
-            self.waiting.insert(request, now);
+            self.pending.insert(request_id, now);
         }
     }
 
-    pub(super) fn end(&mut self, request: RequestId) {
-        if let Some(arrived_at) = self.waiting.remove(&request) {
+    pub(super) fn end(&mut self, request_id: RequestId) {
+        if let Some(arrived_at) = self.pending.remove(&request_id) {
             self.answered.push(arrived_at);
         }
     }

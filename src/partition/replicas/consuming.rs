@@ -10,7 +10,7 @@ use super::due::Due as _;
 use super::hosted::{Consumer, Hosted, Reader, Turn, WaitCondition};
 use super::io::{Answer, Consume, PartitionRequestError, offset_error};
 use super::reading::RecordSource;
-use super::tail::length;
+use super::tail::charged_bytes;
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::primitives::to_usize;
 use crate::base::time::{Instant, WallSeconds};
@@ -29,27 +29,34 @@ impl Replicas {
         &mut self,
         now: Instant,
         id: PartitionId,
-        request: RequestId,
+        request_id: RequestId,
         consume: Consume,
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
         // Reads in exchanges have a higher limit, and do not count against that of the other reads.
-        let mut waiting = self.consumer_deadlines.len();
+        let mut waiting_count = self.consumer_deadlines.len();
         let mut limit = self.settings.waiting_max;
-        if self.mailboxes.origin(request).is_some() {
+        if self.mailboxes.origin(request_id).is_some() {
             limit = limit.saturating_mul(EXCHANGE_LIMIT_FACTOR);
         } else {
-            waiting = waiting.saturating_sub(self.mailboxes.pending_count());
+            waiting_count = waiting_count.saturating_sub(self.mailboxes.pending_count());
         }
-        if waiting + self.reads.len() >= limit {
+        if waiting_count + self.reads.len() >= limit {
             return Err(PartitionRequestError::Busy);
         }
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        let consumer = Consumer { consume, condition, until, reading: None, is_queued: false, read_to: None };
-        hosted.check(&consumer)?;
-        hosted.consumers.insert(request, consumer);
-        self.consumer_deadlines.insert((until, (request, id)));
+        let deadline = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
+        let consumer = Consumer {
+            consume,
+            condition,
+            until: deadline,
+            pending_read: None,
+            is_queued: false,
+            high_watermark_at_read: None,
+        };
+        hosted.check_consumer(&consumer)?;
+        hosted.consumers.insert(request_id, consumer);
+        self.consumer_deadlines.insert((deadline, (request_id, id)));
         self.touched.insert(id);
         Ok(())
     }
@@ -57,83 +64,86 @@ impl Replicas {
     /// Sends committed records to waiting consumers. Returns the number of bytes of records.
     pub(super) fn answer_consumers(&mut self, id: PartitionId) -> usize {
         let Some(hosted) = self.hosted.get(&id) else { return 0 };
-        let all: Vec<RequestId> = hosted.consumers.keys().copied().collect();
-        all.into_iter().map(|request| self.answer_consumer(id, request, Turn::NotGranted)).sum()
+        let request_ids: Vec<RequestId> = hosted.consumers.keys().copied().collect();
+        request_ids.into_iter().map(|request_id| self.answer_consumer(id, request_id, Turn::NotGranted)).sum()
     }
 
     /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
-    pub(super) fn answer_consumer(&mut self, id: PartitionId, request: RequestId, turn: Turn) -> usize {
+    pub(super) fn answer_consumer(&mut self, id: PartitionId, request_id: RequestId, turn: Turn) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
-        let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
+        let Some(consumer) = hosted.consumers.get_mut(&request_id) else { return 0 };
         if turn == Turn::Granted {
             consumer.is_queued = false;
         }
         let consumer = *consumer;
         let from = consumer.consume.from;
-        let end = hosted.replica.high_watermark();
-        if let Err(error) = hosted.check(&consumer) {
-            self.complete_consumer(id, request, Err(error));
+        let high_watermark = hosted.replica.high_watermark();
+        if let Err(error) = hosted.check_consumer(&consumer) {
+            self.complete_consumer(id, request_id, Err(error));
             return 0;
         }
-        if self.mailboxes.is_orphan(request) {
-            self.complete_consumer(id, request, Err(PartitionRequestError::Busy));
+        if self.mailboxes.is_orphan(request_id) {
+            self.complete_consumer(id, request_id, Err(PartitionRequestError::Busy));
             return 0;
         }
-        let is_in_progress = consumer.reading.is_some() || consumer.is_queued;
-        let until = match consumer.condition {
+        let is_in_progress = consumer.pending_read.is_some() || consumer.is_queued;
+        let read_end = match consumer.condition {
             WaitCondition::Deletion(start) => {
-                self.delete_before(id, request, start);
+                self.delete_before(id, request_id, start);
                 return 0;
             }
-            _ if !consumer.has_new_records(end) || is_in_progress => return 0,
+            _ if !consumer.has_new_records(high_watermark) || is_in_progress => return 0,
             WaitCondition::Epoch => {
                 let batches = Vec::from_iter(hosted.header_at(from));
-                self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
+                self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
                 return 0;
             }
-            WaitCondition::Records(Some(range_end)) => range_end.clamp(from.next(), end),
-            WaitCondition::Records(None) | WaitCondition::Boundary(_) => end,
+            WaitCondition::Records(Some(range_end)) => range_end.clamp(from.next(), high_watermark),
+            WaitCondition::Records(None) | WaitCondition::Boundary(_) => high_watermark,
         };
         let mut bytes_max = to_usize(consumer.consume.bytes).min(self.settings.answer_bytes);
         if turn == Turn::Granted {
-            bytes_max = bytes_max.min(self.mailboxes.turn_bytes(request));
+            bytes_max = bytes_max.min(self.mailboxes.turn_bytes(request_id));
         } else if let WaitCondition::Records(range_end) = consumer.condition {
             let has_backlog = range_end.is_some();
-            let must_wait =
-                self.mailboxes.queue(request, hosted.estimate(from..until, bytes_max), has_backlog);
+            let must_wait = self.mailboxes.queue(
+                request_id,
+                hosted.estimate_bytes(from..read_end, bytes_max),
+                has_backlog,
+            );
             if must_wait {
-                hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
+                hosted.consumers.insert(request_id, Consumer { is_queued: true, ..consumer });
                 return 0;
             }
         }
-        match hosted.find(id, from..until, bytes_max) {
+        match hosted.find(id, from..read_end, bytes_max) {
             RecordSource::InMemory(batches) => {
-                let bytes = length(&batches);
-                self.send_batches(id, request, batches);
+                let bytes = charged_bytes(&batches);
+                self.send_batches(id, request_id, batches);
                 bytes
             }
             RecordSource::OnDisk(read) => {
-                self.begin_read(Reader::Consumer(request), read);
+                self.begin_read(Reader::Consumer(request_id), read);
                 0
             }
         }
     }
 
     /// Handles the batches that were read from the disk for a consumer.
-    pub(super) fn on_consumer_read(&mut self, id: PartitionId, request: RequestId, batches: Vec<Batch>) {
+    pub(super) fn on_consumer_read(&mut self, id: PartitionId, request_id: RequestId, batches: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let consumer = hosted.consumers.get_mut(&request).expect("the consumer waits");
+        let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
             // The log was trimmed meanwhile. The consumer gets its error when the partition is next processed.
             return;
         }
-        consumer.read_to = Some(hosted.replica.high_watermark());
-        self.send_batches(id, request, batches);
+        consumer.high_watermark_at_read = Some(hosted.replica.high_watermark());
+        self.send_batches(id, request_id, batches);
     }
 
     /// Handles a failure to read the records for a consumer.
-    pub(super) fn fail_read(&mut self, id: PartitionId, request: RequestId) {
-        let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request));
+    pub(super) fn fail_read(&mut self, id: PartitionId, request_id: RequestId) {
+        let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request_id));
         // If the damage begins at the offset of a deletion, the batch before it shows that.
         if let Some(consumer) = consumer
             && consumer.condition == WaitCondition::Boundary(consumer.consume.from)
@@ -141,51 +151,51 @@ impl Replicas {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
             self.touched.insert(id);
         } else {
-            self.complete_consumer(id, request, Err(RecordsError::Checksum.into()));
+            self.complete_consumer(id, request_id, Err(RecordsError::Checksum.into()));
         }
     }
 
-    fn send_batches(&mut self, id: PartitionId, request: RequestId, mut batches: Vec<Batch>) {
+    fn send_batches(&mut self, id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let consumer = hosted.consumers.get_mut(&request).expect("the consumer waits");
+        let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         let high_watermark = hosted.replica.high_watermark();
         // Reads return at least one batch, even one that is not committed. Those may still be lost, so they are not
         // sent.
         batches.retain(|batch| batch.end() <= high_watermark);
-        let Some(first) = batches.first() else { return };
+        let Some(first_batch) = batches.first() else { return };
         if let WaitCondition::Boundary(offset) = consumer.condition {
             // A log starts at a batch, so the batch that contains the offset stays.
-            let new_start = if first.end() == offset { offset } else { first.first };
+            let new_start = if first_batch.end() == offset { offset } else { first_batch.first };
             consumer.condition = WaitCondition::Deletion(new_start);
             self.touched.insert(id);
             return;
         }
-        if let WaitCondition::Records(Some(until)) = consumer.condition {
-            batches.retain(|batch| batch.end() <= until);
+        if let WaitCondition::Records(Some(range_end)) = consumer.condition {
+            batches.retain(|batch| batch.end() <= range_end);
         }
-        self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark }));
+        self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
     }
 
     /// Answers a waiting consumer, and removes it.
     pub(super) fn complete_consumer(
         &mut self,
         id: PartitionId,
-        request: RequestId,
+        request_id: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let consumer = hosted.consumers.remove(&request).expect("the consumer waits");
-        self.consumer_deadlines.remove(&(consumer.until, (request, id)));
-        self.reply(request, answer);
+        let consumer = hosted.consumers.remove(&request_id).expect("the consumer waits");
+        self.consumer_deadlines.remove(&(consumer.until, (request_id, id)));
+        self.reply(request_id, answer);
     }
 
     /// Sends an empty answer to at most `limit` consumers whose waiting time is over. A consumer for which there are records
     /// keeps waiting.
     pub(super) fn expire_consumers(&mut self, now: Instant, limit: usize) {
         for _ in 0..limit {
-            let Some((_, (request, id))) = self.consumer_deadlines.pop_first_if_due(now) else { return };
+            let Some((_, (request_id, id))) = self.consumer_deadlines.pop_first_if_due(now) else { return };
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
-            let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
+            let Some(consumer) = hosted.consumers.get_mut(&request_id) else { continue };
             let high_watermark = hosted.replica.high_watermark();
             let has_new_records = consumer.has_new_records(high_watermark);
             let answer = match consumer.condition {
@@ -194,9 +204,9 @@ impl Replicas {
                     Ok(()) => Err(PartitionRequestError::TimedOut),
                     Err(error) => Err(error.into()),
                 },
-                _ if has_new_records && !self.mailboxes.is_orphan(request) => {
+                _ if has_new_records && !self.mailboxes.is_orphan(request_id) => {
                     consumer.until = now + WAIT_MAX;
-                    self.consumer_deadlines.insert((consumer.until, (request, id)));
+                    self.consumer_deadlines.insert((consumer.until, (request_id, id)));
                     self.touched.insert(id);
                     continue;
                 }
@@ -210,18 +220,18 @@ impl Replicas {
                     Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
                 }
             };
-            self.complete_consumer(id, request, answer);
+            self.complete_consumer(id, request_id, answer);
         }
     }
 
     /// Sends an error to all waiting consumers of a replica that ends.
     pub(super) fn fail_consumers(&mut self, id: PartitionId, hosted: &mut Hosted) {
-        let record = &hosted.replica.view().partition;
-        let leader = record.leader.filter(|leader| *leader != self.own);
-        let epoch = record.leader_epoch;
-        for (request, consumer) in core::mem::take(&mut hosted.consumers) {
-            self.consumer_deadlines.remove(&(consumer.until, (request, id)));
-            self.reply(request, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
+        let partition = &hosted.replica.view().partition;
+        let leader = partition.leader.filter(|leader| *leader != self.own);
+        let epoch = partition.leader_epoch;
+        for (request_id, consumer) in core::mem::take(&mut hosted.consumers) {
+            self.consumer_deadlines.remove(&(consumer.until, (request_id, id)));
+            self.reply(request_id, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
         }
     }
 
@@ -243,21 +253,26 @@ impl Replicas {
     /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
     pub(super) fn search(&self, id: PartitionId, time: WallSeconds) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let part = hosted.chunks.search(time);
+        let offsets = hosted.chunks.search(time);
         let start = hosted.replica.log().start;
-        self.offsets_within(id, part.start.max(start)..part.end.max(start))
+        self.offsets_within(id, offsets.start.max(start)..offsets.end.max(start))
     }
 
     /// Returns the offsets of a log as if it had only a part of its committed records.
-    fn offsets_within(&self, id: PartitionId, part: Range<Offset>) -> Result<Answer, PartitionRequestError> {
+    fn offsets_within(
+        &self,
+        id: PartitionId,
+        offsets: Range<Offset>,
+    ) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let replica = &hosted.replica;
-        let record = &hosted.replica.view().partition;
-        let high_watermark =
-            replica.latest().map_err(|error| offset_error(error, record.leader, record.leader_epoch))?;
+        let partition = &hosted.replica.view().partition;
+        let high_watermark = replica
+            .latest()
+            .map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?;
         Ok(Answer::Offsets {
-            start: part.start.min(high_watermark),
-            high_watermark: part.end.min(high_watermark),
+            start: offsets.start.min(high_watermark),
+            high_watermark: offsets.end.min(high_watermark),
             end: replica.log().end,
             followers: replica.followers(),
         })
@@ -266,27 +281,29 @@ impl Replicas {
 
 impl Hosted {
     /// Checks that a consumer can read from its offset, now or after the next commit.
-    fn check(&self, consumer: &Consumer) -> Result<(), PartitionRequestError> {
+    fn check_consumer(&self, consumer: &Consumer) -> Result<(), PartitionRequestError> {
         let Consumer { consume, condition, .. } = consumer;
         let replica = &self.replica;
-        let record = &replica.view().partition;
+        let partition = &replica.view().partition;
         let latest = replica.latest();
         if replica.leads().is_none() && !consume.from_anybody {
             return Err(match latest {
                 Ok(_) => PartitionRequestError::NotAvailable,
-                Err(error) => offset_error(error, record.leader, record.leader_epoch),
+                Err(error) => offset_error(error, partition.leader, partition.leader_epoch),
             });
         }
         let start = replica.log().start;
-        let end = replica.high_watermark();
+        let high_watermark = replica.high_watermark();
         let is_too_early = consume.from < start;
         // A new leader does not know yet whether there is more, and neither does a follower.
-        let is_too_late = consume.from > end && latest.is_ok();
+        let is_too_late = consume.from > high_watermark && latest.is_ok();
         match condition {
             WaitCondition::Deletion(_) => Ok(()),
             // Retention has overtaken the search. A retry finds nothing to delete.
             WaitCondition::Boundary(_) if is_too_early => Err(PartitionRequestError::NotAvailable),
-            _ if is_too_early || is_too_late => Err(PartitionRequestError::OutOfRange { start, end }),
+            _ if is_too_early || is_too_late => {
+                Err(PartitionRequestError::OutOfRange { start, end: high_watermark })
+            }
             WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::Boundary(_) => Ok(()),
         }
     }

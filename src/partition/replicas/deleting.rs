@@ -19,7 +19,7 @@ use crate::partition::replica::io::{OffsetError, Stamp};
 use crate::partition::replica::producers::Written;
 
 /// Time after which a deletion that is not committed fails, so that the client retries it.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicas {
     /// Handles a request to delete the batches that end at or before `offset`.
@@ -27,89 +27,91 @@ impl Replicas {
         &mut self,
         now: Instant,
         id: PartitionId,
-        request: RequestId,
+        request_id: RequestId,
         offset: Offset,
     ) -> Result<(), PartitionRequestError> {
         let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let record = &replica.view().partition;
-        let end = match replica.latest() {
+        let partition = &replica.view().partition;
+        let committed_end = match replica.latest() {
             // A new leader knows that these records are committed, although it does not know the end.
             Err(OffsetError::NotAvailable) if offset <= replica.high_watermark() => replica.high_watermark(),
-            latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
+            latest => {
+                latest.map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?
+            }
         };
         let start = replica.log().start;
-        let is_known_boundary = offset <= start || offset == end;
+        let is_known_boundary = offset <= start || offset == committed_end;
         let condition = if is_known_boundary {
             WaitCondition::Deletion(offset.max(start))
         } else {
             WaitCondition::Boundary(offset)
         };
         // A read returns at least one batch, so one byte is enough to get the batch that contains the offset.
-        let one_batch = Consume { from: offset, bytes: 1, wait: TIMEOUT, from_anybody: false };
-        self.consume(now, id, request, one_batch, condition)
+        let one_batch = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
+        self.consume(now, id, request_id, one_batch, condition)
     }
 
     /// Trims the log, and answers the request if that is committed.
-    pub(super) fn delete_before(&mut self, id: PartitionId, request: RequestId, start: Offset) {
+    pub(super) fn delete_before(&mut self, id: PartitionId, request_id: RequestId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let before = hosted.replica.log().start;
-        let after = hosted.replica.trim(start);
-        if after > before {
+        let old_start = hosted.replica.log().start;
+        let new_start = hosted.replica.trim(start);
+        if new_start > old_start {
             return self.apply_effects(id);
         }
-        if before >= start && hosted.replica.has_committed_start(start) {
-            self.complete_consumer(id, request, self.offsets_from(id, start));
+        if old_start >= start && hosted.replica.has_committed_start(start) {
+            self.complete_consumer(id, request_id, self.offsets_from(id, start));
         }
     }
 
     /// Deletes the records before `start` from the stored log, and keeps their tombstones.
     pub(super) fn trim_log(&mut self, id: PartitionId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let writes_tombstones = self.level >= TOMBSTONES;
-        let tombstones = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
-        let before = hosted.chunks.bytes();
+        let writes_tombstones = self.feature_level >= TOMBSTONES;
+        let tombstone_changes = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
+        let bytes_before = hosted.chunks.bytes();
         hosted.chunks.trim(start);
-        self.deleted_bytes += before - hosted.chunks.bytes();
+        self.deleted_bytes += bytes_before - hosted.chunks.bytes();
         for parked in hosted.parked.values_mut() {
             parked.needs_update = true;
         }
-        self.change_tombstones(id, tombstones);
+        self.change_tombstones(id, tombstone_changes);
         self.change(id, What::Trim(start));
     }
 
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
-    pub(super) fn adopt_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted: Deleted) {
+    pub(super) fn adopt_tombstones(&mut self, id: PartitionId, start: Offset, mut deleted_batches: Deleted) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let log = hosted.replica.log();
-        deleted.truncate(valid_prefix_length(&deleted, start));
+        deleted_batches.truncate(valid_prefix_length(&deleted_batches, start));
         let is_empty_at_start = log.start == start && log.end == start;
-        if !is_empty_at_start || hosted.producers.within(Offset::default()..start) == deleted {
+        if !is_empty_at_start || hosted.producers.within(Offset::default()..start) == deleted_batches {
             return;
         }
         hosted.producers.clear();
-        for (producer, Written { sequence, first, count }) in deleted.iter().copied() {
+        for (producer, Written { sequence, first, count }) in deleted_batches.iter().copied() {
             hosted.producers.add(Stamp { producer, sequence }, first, count, Offset::default());
         }
-        let changes = hosted.tombstones.replace(start, &deleted);
+        let changes = hosted.tombstones.replace(start, &deleted_batches);
         self.change_tombstones(id, changes);
     }
 
     pub(super) fn change_tombstones(&mut self, id: PartitionId, changes: impl IntoIterator<Item = What>) {
-        for what in changes {
+        for operation in changes {
             effort::spend(1);
-            self.change(id.tombstones(), what);
+            self.change(id.tombstones(), operation);
         }
     }
 }
 
 /// Returns how many of the first tombstones are non-empty, in order, and end at or before `start`.
-fn valid_prefix_length(deleted: &Deleted, start: Offset) -> usize {
+fn valid_prefix_length(deleted_batches: &Deleted, start: Offset) -> usize {
     let mut previous_end = Offset::default();
-    for (position, (_, batch)) in deleted.iter().enumerate() {
+    for (position, (_, batch)) in deleted_batches.iter().enumerate() {
         if batch.end() > start || batch.count == 0 || batch.first < previous_end {
             return position;
         }
         previous_end = batch.end();
     }
-    deleted.len()
+    deleted_batches.len()
 }

@@ -52,9 +52,9 @@ pub struct Exchange {
 impl Exchange {
     /// Iterates over the partitions whose records it deletes, each with the offset.
     pub(crate) fn deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        self.questions.iter().filter_map(|(_, addressed)| {
-            let Question::Delete(offset) = addressed.question else { return None };
-            Some((addressed.partition, offset))
+        self.questions.iter().filter_map(|(_, addressed_request)| {
+            let Question::Delete(offset) = addressed_request.question else { return None };
+            Some((addressed_request.partition, offset))
         })
     }
 }
@@ -124,13 +124,13 @@ impl Question {
         }
     }
 
-    /// Makes the append of a batch conditional on the log containing the batch `before`. Other requests are unchanged.
+    /// Makes the append of a batch conditional on the log containing the batch `preceding_batch`. Other requests are unchanged.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn after(self, before: Option<Stamp>) -> Question {
-        match (self, before) {
-            (Question::Fencing(_, produce), _) => Question::Fencing(before, produce),
-            (Question::Plain(PartitionRequest::Produce(produce)), Some(before)) => {
-                Question::After(before, produce)
+    pub(crate) fn after(self, preceding_batch: Option<Stamp>) -> Question {
+        match (self, preceding_batch) {
+            (Question::Fencing(_, produce), _) => Question::Fencing(preceding_batch, produce),
+            (Question::Plain(PartitionRequest::Produce(produce)), Some(preceding_batch)) => {
+                Question::After(preceding_batch, produce)
             }
             (other, _) => other,
         }
@@ -193,7 +193,7 @@ pub struct Exchanged {
 /// Returns the bytes of records in an answer.
 pub(crate) fn bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
     match answer {
-        Ok(Answer::Consumed { batches, .. }) => super::tail::length(batches),
+        Ok(Answer::Consumed { batches, .. }) => super::tail::charged_bytes(batches),
         Ok(Answer::Produced { .. } | Answer::Offsets { .. }) | Err(_) => 0,
     }
 }

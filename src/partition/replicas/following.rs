@@ -30,7 +30,10 @@ impl Replicas {
             }
         }
         let hosted = Hosted::of(&mut self.hosted, id);
-        if hosted.sent_fetch.is_some_and(|sent| sent.leader == leader && sent.fetch == fetch) {
+        if hosted
+            .sent_fetch
+            .is_some_and(|sent_fetch| sent_fetch.leader == leader && sent_fetch.fetch == fetch)
+        {
             return;
         }
         hosted.sent_fetch = Some(SentFetch { leader, fetch, at: now });
@@ -48,18 +51,18 @@ impl Replicas {
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
     pub(super) fn retry_fetches(&mut self, now: Instant) {
         let wait = self.settings.wait_max;
-        let due = self.upstreams.take_due(now);
-        if due.is_empty() {
+        let due_leaders = self.upstreams.take_due(now);
+        if due_leaders.is_empty() {
             return;
         }
         for (id, hosted) in &mut self.hosted {
-            let Some(sent) = hosted.sent_fetch else { continue };
-            if !due.contains(&sent.leader) {
+            let Some(sent_fetch) = hosted.sent_fetch else { continue };
+            if !due_leaders.contains(&sent_fetch.leader) {
                 continue;
             }
-            self.upstreams.begin(now, sent.leader, wait);
+            self.upstreams.begin(now, sent_fetch.leader, wait);
             // A recent fetch may still be answered.
-            if sent.at + wait / 2 <= now {
+            if sent_fetch.at + wait / 2 <= now {
                 hosted.sent_fetch = None;
                 self.touched.insert(*id);
             }
@@ -78,15 +81,15 @@ impl Replicas {
     pub(super) fn handle_delivery(&mut self, from: NodeId, delivery: Delivery) {
         let Delivery { partition: id, mut fetched, records } = delivery;
         // The answer is valid also while its fetch is about to be repeated.
-        let mut awaited = self.next_fetch(id);
+        let mut awaited_fetch = self.next_fetch(id);
         if !records.is_empty() && !self.is_disk_full {
             // The leader may have predicted the fetch. Records that continue the log are valid whatever the follower knew.
-            awaited = self.replica(id).and_then(Replica::awaited);
-            if let Some((_, fetch)) = awaited {
+            awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
+            if let Some((_, fetch)) = awaited_fetch {
                 fetched.fetch.knows = fetch.knows;
             }
         }
-        let is_awaited = awaited == Some((from, fetched.fetch));
+        let is_awaited = awaited_fetch == Some((from, fetched.fetch));
         let is_out_of_space = !records.is_empty() && self.usage.is_at_limit();
         // Records that are damaged or have no room are not written. They are fetched again.
         if !is_awaited || is_out_of_space || !records.iter().all(|batch| records::is_sound(&batch.records)) {
@@ -102,10 +105,10 @@ impl Replicas {
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
         let has_records = !records.is_empty();
-        let end = hosted.replica.log().end;
+        let old_log_end = hosted.replica.log().end;
         let is_accepted = hosted.replica.fetched(&fetched, records);
         // Records that do not continue the log are useless.
-        let is_useless = is_refused || (has_records && hosted.replica.log().end == end);
+        let is_useless = is_refused || (has_records && hosted.replica.log().end == old_log_end);
         // After a useless response, the fetch is repeated only after the waiting time, or when the metadata changes.
         if is_accepted && !is_useless {
             hosted.sent_fetch = None;

@@ -29,9 +29,9 @@ pub(super) struct Hosted {
     pub(super) tombstones: Tombstones,
     pub(super) chunks: Chunks,
     /// High watermark when the last batch was closed.
-    checkpoint: Offset,
+    closed_high_watermark: Offset,
     /// Start and end of the log when the last batch was closed.
-    marked: Mark,
+    closed_mark: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: SortedMap<NodeId, Parked>,
     /// Consumers that wait for new records, in the order of their requests.
@@ -53,8 +53,8 @@ pub(super) struct SentFetch {
 impl Hosted {
     pub(super) fn new(replica: Replica, incarnation: u64, stored: Stored, tombstones: Tombstones) -> Hosted {
         Hosted {
-            checkpoint: replica.high_watermark(),
-            marked: replica.mark(),
+            closed_high_watermark: replica.high_watermark(),
+            closed_mark: replica.mark(),
             replica,
             incarnation,
             tail: Tail::default(),
@@ -69,8 +69,11 @@ impl Hosted {
     }
 
     /// Returns a replica that the caller has found earlier in the same step. Only a change of the metadata removes one.
-    pub(super) fn of(all: &mut SortedMap<PartitionId, Hosted>, id: PartitionId) -> &mut Hosted {
-        all.get_mut(&id).expect("the partition has a replica on this node")
+    pub(super) fn of(
+        hosted_by_partition: &mut SortedMap<PartitionId, Hosted>,
+        id: PartitionId,
+    ) -> &mut Hosted {
+        hosted_by_partition.get_mut(&id).expect("the partition has a replica on this node")
     }
 
     /// Lets a fetch wait for records.
@@ -86,8 +89,8 @@ impl Hosted {
             }
             let asks_for_same_records = Fetch { knows: fetch.knows, ..previous.fetch } == fetch;
             if asks_for_same_records {
-                parked.reading = previous.reading;
-                parked.gathered = previous.gathered;
+                parked.pending_read = previous.pending_read;
+                parked.gathered_batches = previous.gathered_batches;
             }
         }
         self.parked.insert(follower, parked);
@@ -95,17 +98,17 @@ impl Hosted {
 
     /// Returns the first follower after `after` whose fetch waits.
     pub(super) fn next_parked(&self, after: Option<NodeId>) -> Option<NodeId> {
-        let later = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.parked.range(later).next().map(|(node, _)| *node)
+        let later_nodes = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.parked.range(later_nodes).next().map(|(node, _)| *node)
     }
 
     /// Estimates the bytes of the records at some offsets, up to `limit`.
-    pub(super) fn estimate(&self, offsets: Range<Offset>, limit: usize) -> usize {
+    pub(super) fn estimate_bytes(&self, offsets: Range<Offset>, limit: usize) -> usize {
         let log = self.replica.log();
-        let log_records = log.end.value() - log.start.value();
-        let bytes_per_record = self.chunks.bytes().div_ceil(log_records.max(1));
-        let records = offsets.end.value().saturating_sub(offsets.start.value());
-        to_usize(bytes_per_record.saturating_mul(records)).min(limit)
+        let log_record_count = log.end.value() - log.start.value();
+        let bytes_per_record = self.chunks.bytes().div_ceil(log_record_count.max(1));
+        let record_count = offsets.end.value().saturating_sub(offsets.start.value());
+        to_usize(bytes_per_record.saturating_mul(record_count)).min(limit)
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -124,25 +127,25 @@ impl Hosted {
 
     /// Returns whether the log or the high watermark has changed since the last batch was closed.
     pub(super) fn has_changed(&self) -> bool {
-        self.replica.mark() != self.marked || self.replica.high_watermark() != self.checkpoint
+        self.replica.mark() != self.closed_mark || self.replica.high_watermark() != self.closed_high_watermark
     }
 
     /// Records that a batch is closed. Returns the end of the log in this batch, and the high watermark if it has changed
     /// and must be written, too.
     pub(super) fn close_batch(&mut self) -> (Mark, Option<Offset>) {
         let high_watermark = self.replica.high_watermark();
-        let has_high_watermark_changed = self.checkpoint != high_watermark;
-        self.checkpoint = high_watermark;
-        self.marked = self.replica.mark();
-        (self.marked, has_high_watermark_changed.then_some(high_watermark))
+        let has_high_watermark_changed = self.closed_high_watermark != high_watermark;
+        self.closed_high_watermark = high_watermark;
+        self.closed_mark = self.replica.mark();
+        (self.closed_mark, has_high_watermark_changed.then_some(high_watermark))
     }
 
     pub(super) fn assert_invariants(&self) {
         self.replica.assert_invariants();
         let log = self.replica.log();
-        let has_unwritten =
-            log.durable == log.end || self.tail.first().is_some_and(|first| first <= log.durable);
-        assert!(has_unwritten, "what is not on the disk is in memory");
+        let caches_unwritten_records =
+            log.durable == log.end || self.tail.first().is_some_and(|tail_start| tail_start <= log.durable);
+        assert!(caches_unwritten_records, "what is not on the disk is in memory");
         assert!(self.tail.end().is_none_or(|end| end == log.end), "the tail is the end of the log");
         assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
     }
@@ -157,14 +160,20 @@ pub(super) struct Parked {
     /// Whether it waits for its turn in the follower's window.
     pub(super) is_queued: bool,
     /// Disk read in progress for it.
-    pub(super) reading: Option<ReadId>,
+    pub(super) pending_read: Option<ReadId>,
     /// The records of earlier reads for the same response.
-    pub(super) gathered: Vec<Batch>,
+    pub(super) gathered_batches: Vec<Batch>,
 }
 
 impl Parked {
     pub(super) fn new(fetch: Fetch) -> Parked {
-        Parked { fetch, needs_update: false, is_queued: false, reading: None, gathered: Vec::new() }
+        Parked {
+            fetch,
+            needs_update: false,
+            is_queued: false,
+            pending_read: None,
+            gathered_batches: Vec::new(),
+        }
     }
 }
 
@@ -176,17 +185,17 @@ pub(super) struct Consumer {
     /// Deadline of the request.
     pub(super) until: Instant,
     /// Disk read in progress for it.
-    pub(super) reading: Option<ReadId>,
+    pub(super) pending_read: Option<ReadId>,
     /// Whether it waits for a grant of its session.
     pub(super) is_queued: bool,
     /// High watermark at the last disk read for this consumer.
-    pub(super) read_to: Option<Offset>,
+    pub(super) high_watermark_at_read: Option<Offset>,
 }
 
 impl Consumer {
     /// Returns whether there are committed records that no disk read has looked for yet.
     pub(super) fn has_new_records(&self, high_watermark: Offset) -> bool {
-        self.consume.from < high_watermark && self.read_to != Some(high_watermark)
+        self.consume.from < high_watermark && self.high_watermark_at_read != Some(high_watermark)
     }
 }
 
@@ -223,7 +232,7 @@ pub(super) struct PendingRead {
     pub(super) truncations: u64,
     pub(super) reader: Reader,
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
-    pub(super) reserved: usize,
+    pub(super) reserved_bytes: usize,
     /// `None` unless the reader is a request in an exchange.
     pub(super) origin: Option<RequestOrigin>,
 }

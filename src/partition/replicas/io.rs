@@ -134,7 +134,7 @@ pub enum Answer {
 #[non_exhaustive]
 pub enum PartitionRequestError {
     /// This node is not the leader, and nothing was written. Send the request to the leader.
-    #[error("this node is not the leader of the partition{}", hint(.leader, .address))]
+    #[error("this node is not the leader of the partition{}", redirect_advice(.leader, .address))]
     NotLeader {
         /// Leader of the partition, if there is one.
         leader: Option<NodeId>,
@@ -263,7 +263,7 @@ pub(super) fn offset_error(
     }
 }
 
-fn hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
+fn redirect_advice(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     match (leader, address) {
         (Some(leader), Some(address)) => format!("; send the request to node {leader} at {address}"),
         (Some(leader), None) => format!("; send the request to node {leader}"),

@@ -18,15 +18,15 @@ use crate::base::{effort, flow};
 /// Maximum time for which an exchange waits.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time without an exchange after which a mailbox is dropped.
-const LIFETIME: Duration = Duration::from_secs(30);
+const MAILBOX_LIFETIME: Duration = Duration::from_secs(30);
 /// Maximum number of questions of a session that wait, or whose answers do. Beyond it, exchanges with questions are rejected.
-const OPEN_MAX: usize = 65_536;
+const OPEN_QUESTIONS_MAX: usize = 65_536;
 /// Bit that sets the IDs of questions apart from those of a driver's requests.
 const QUESTION_BIT: u64 = 1 << 63;
 
 /// An answer, with the tag and the partition of its question.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Tagged {
+pub(super) struct TaggedAnswer {
     pub(super) tag: u64,
     pub(super) partition: PartitionId,
     pub(super) answer: Result<Answer, PartitionRequestError>,
@@ -39,11 +39,11 @@ pub(super) struct Mailboxes {
     /// Questions without an answer.
     questions: SortedMap<RequestId, RequestOrigin>,
     /// Last number of a mailbox or a question.
-    last: u64,
-    /// The [deadline](Mailbox::timer) of each mailbox, with its session.
+    last_number: u64,
+    /// The [deadline](Mailbox::deadline) of each mailbox, with its session.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that may have a read to admit, or a reply to send.
-    changed: BTreeSet<u64>,
+    changed_sessions: BTreeSet<u64>,
     replies: VecDeque<ExchangeReply>,
 }
 
@@ -52,40 +52,40 @@ pub(super) struct Mailboxes {
 pub(super) struct ExchangeReply {
     pub(super) request_id: RequestId,
     pub(super) mailbox: MailboxId,
-    pub(super) answers: Vec<Tagged>,
+    pub(super) answers: Vec<TaggedAnswer>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Mailbox {
     id: MailboxId,
     /// Exchanges that wait for answers, the oldest first.
-    polls: VecDeque<Poll>,
+    polls: VecDeque<LongPoll>,
     /// Answers that wait for a reply.
-    ready: VecDeque<Tagged>,
+    ready_answers: VecDeque<TaggedAnswer>,
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
-    reserved: usize,
+    reserved_bytes: usize,
     /// Reads whose records wait for a grant.
-    queued: FairQueue<PartitionId, (PartitionId, RequestId)>,
+    queued_reads: FairQueue<PartitionId, (PartitionId, RequestId)>,
     /// Number of questions without an answer.
-    open: usize,
+    open_count: usize,
     /// Number of the [urgent](super::exchange::Question::is_urgent) ones among them.
-    urgent: usize,
+    urgent_count: usize,
     /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
-    last_grant: usize,
+    last_grant_bytes: usize,
     /// Time at which its first exchange times out, or at which it is dropped if it has none.
-    timer: Instant,
+    deadline: Instant,
 }
 
 /// An exchange that waits for answers: a long poll.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Poll {
-    request: RequestId,
+struct LongPoll {
+    request_id: RequestId,
     /// Bytes of records that its reply may carry.
     bytes: usize,
-    until: Instant,
+    deadline: Instant,
     /// Number of its own batches without an answer. Their answers share one reply.
-    batches: usize,
+    pending_batch_count: usize,
 }
 
 /// The origin of a question.
@@ -96,10 +96,10 @@ pub(super) struct RequestOrigin {
     tag: u64,
     partition: PartitionId,
     /// Bytes of records that the session's queue has expected for it.
-    expected: usize,
+    expected_bytes: usize,
     is_urgent: bool,
     /// The exchange that has carried it, if it is a batch.
-    carrier: Option<RequestId>,
+    exchange_id: Option<RequestId>,
 }
 
 impl Mailbox {
@@ -110,82 +110,96 @@ impl Mailbox {
     }
     /// Returns whether the exchanges that wait have room for more records.
     fn has_grant(&self) -> bool {
-        self.ready_bytes + self.reserved < self.polls.iter().map(|poll| poll.bytes).sum()
+        self.ready_bytes + self.reserved_bytes < self.polls.iter().map(|poll| poll.bytes).sum()
     }
 
     /// Returns whether the oldest exchange gets its reply now.
-    fn is_due(&self, poll: &Poll, now: Instant) -> bool {
-        let is_full = self.ready_bytes >= poll.bytes || self.ready.len() >= questions_max();
-        let expects_more_answers = poll.batches > 0 || self.reserved > 0 || !self.queued.is_empty();
-        let is_complete = !self.ready.is_empty() && !expects_more_answers;
+    fn is_due(&self, poll: &LongPoll, now: Instant) -> bool {
+        let is_full = self.ready_bytes >= poll.bytes || self.ready_answers.len() >= questions_max();
+        let expects_more_answers =
+            poll.pending_batch_count > 0 || self.reserved_bytes > 0 || !self.queued_reads.is_empty();
+        let is_complete = !self.ready_answers.is_empty() && !expects_more_answers;
         // Each answer that is ready or due soon can use an exchange, and one more waits while any question is open.
-        let due_soon_count = if self.reserved > 0 { self.open } else { self.urgent };
-        let polls_min = self.open.min(1);
+        let due_soon_count = if self.reserved_bytes > 0 { self.open_count } else { self.urgent_count };
+        let polls_min = self.open_count.min(1);
         let polls_max = 2 * flow::CHUNKS_PER_WINDOW;
-        let needed_poll_count = due_soon_count.clamp(polls_min, polls_max) + self.ready.len();
+        let needed_poll_count = due_soon_count.clamp(polls_min, polls_max) + self.ready_answers.len();
         let is_surplus = self.polls.len() > needed_poll_count;
-        let has_timed_out = || self.polls.iter().any(|poll| poll.until <= now);
+        let has_timed_out = || self.polls.iter().any(|poll| poll.deadline <= now);
         is_full || is_complete || is_surplus || has_timed_out()
     }
 
     /// Builds the reply to an exchange from as many ready answers as it has granted bytes for.
-    fn take_reply(&mut self, poll: &Poll) -> ExchangeReply {
+    fn take_reply(&mut self, poll: &LongPoll) -> ExchangeReply {
         let mut answers = Vec::new();
         let mut bytes = 0;
         while bytes < poll.bytes
             && answers.len() < questions_max()
-            && let Some(tagged) = self.ready.pop_front()
+            && let Some(tagged_answer) = self.ready_answers.pop_front()
         {
-            bytes += bytes_of(&tagged.answer);
-            answers.push(tagged);
+            bytes += bytes_of(&tagged_answer.answer);
+            answers.push(tagged_answer);
         }
         self.ready_bytes -= bytes;
-        ExchangeReply { request_id: poll.request, mailbox: self.id, answers }
+        ExchangeReply { request_id: poll.request_id, mailbox: self.id, answers }
     }
 }
 
 impl Mailboxes {
-    /// Queues an exchange without its questions, and returns whether there is room for it. `limit` limits the sessions.
+    /// Queues an exchange without its questions, and returns whether there is room for it. `sessions_max` limits the sessions.
     pub(super) fn admit(
         &mut self,
         now: Instant,
-        own: Option<NodeEpoch>,
-        limit: usize,
-        request: RequestId,
+        node_session: Option<NodeEpoch>,
+        sessions_max: usize,
+        request_id: RequestId,
         exchange: &Exchange,
     ) -> bool {
-        let count = exchange.questions.len();
+        let question_count = exchange.questions.len();
         let has_capacity = match self.by_session.get(&exchange.session) {
-            Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
-            // Sessions of consumers cannot take the room of producers.
-            None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
-                self.make_space(limit.saturating_mul(2))
+            Some(mailbox) => {
+                question_count == 0
+                    || mailbox.open_count + mailbox.ready_answers.len() + question_count <= OPEN_QUESTIONS_MAX
             }
-            None => self.make_space(limit),
+            // Sessions of consumers cannot take the room of producers.
+            None if exchange
+                .questions
+                .iter()
+                .any(|(_, addressed_request)| addressed_request.question.is_of_producer()) =>
+            {
+                self.make_space(sessions_max.saturating_mul(2))
+            }
+            None => self.make_space(sessions_max),
         };
-        if !has_capacity || count > questions_max() {
+        if !has_capacity || question_count > questions_max() {
             return false;
         }
-        self.last += 1;
-        let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
-        let bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW);
-        let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
-        let mailbox = self.by_session.entry(exchange.session).or_insert_with(new);
-        mailbox.last_grant = bytes;
+        self.last_number += 1;
+        let new_mailbox = || Mailbox { id: (node_session, self.last_number), ..Mailbox::default() };
+        let granted_bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW);
+        let poll = LongPoll {
+            request_id,
+            bytes: granted_bytes,
+            deadline: now + exchange.wait.min(WAIT_MAX),
+            pending_batch_count: 0,
+        };
+        let mailbox = self.by_session.entry(exchange.session).or_insert_with(new_mailbox);
+        mailbox.last_grant_bytes = granted_bytes;
         mailbox.polls.push_back(poll);
-        self.changed.insert(exchange.session);
+        self.changed_sessions.insert(exchange.session);
         true
     }
 
-    /// Drops an empty mailbox if there are `limit`. Returns whether there is room for another one.
-    fn make_space(&mut self, limit: usize) -> bool {
-        if self.by_session.len() < limit {
+    /// Drops an empty mailbox if there are `sessions_max`. Returns whether there is room for another one.
+    fn make_space(&mut self, sessions_max: usize) -> bool {
+        if self.by_session.len() < sessions_max {
             return true;
         }
         // An idle mailbox has the latest deadline, because it lives longer than an exchange waits.
         let Some((_, session)) = self.timers.last() else { return false };
-        let is_empty =
-            |mailbox: &Mailbox| mailbox.polls.is_empty() && mailbox.ready.is_empty() && mailbox.open == 0;
+        let is_empty = |mailbox: &Mailbox| {
+            mailbox.polls.is_empty() && mailbox.ready_answers.is_empty() && mailbox.open_count == 0
+        };
         if !self.by_session.get(session).is_some_and(is_empty) {
             return false;
         }
@@ -195,39 +209,39 @@ impl Mailboxes {
     }
 
     /// Registers a question of an admitted exchange, and returns the ID under which it is to be answered.
-    pub(super) fn open(&mut self, session: u64, tag: u64, addressed: &Addressed) -> RequestId {
-        let Addressed { partition, question, .. } = addressed;
+    pub(super) fn open(&mut self, session: u64, tag: u64, addressed_request: &Addressed) -> RequestId {
+        let Addressed { partition, question, .. } = addressed_request;
         let mailbox = self.by_session.get_mut(&session).expect("its exchange was admitted");
         let is_urgent = question.is_urgent();
-        mailbox.open += 1;
+        mailbox.open_count += 1;
         if is_urgent {
-            mailbox.urgent += 1;
+            mailbox.urgent_count += 1;
         }
-        let mut carrier = None;
+        let mut exchange_id = None;
         if question.produce().is_some()
             && let Some(poll) = mailbox.polls.back_mut()
         {
-            poll.batches += 1;
-            carrier = Some(poll.request);
+            poll.pending_batch_count += 1;
+            exchange_id = Some(poll.request_id);
         }
-        self.last += 1;
-        let id = RequestId::new(QUESTION_BIT | self.last);
+        self.last_number += 1;
+        let request_id = RequestId::new(QUESTION_BIT | self.last_number);
         let origin = RequestOrigin {
             session,
             mailbox: mailbox.number(),
             tag,
             partition: *partition,
-            expected: 0,
+            expected_bytes: 0,
             is_urgent,
-            carrier,
+            exchange_id,
         };
-        self.questions.insert(id, origin);
-        id
+        self.questions.insert(request_id, origin);
+        request_id
     }
 
     /// Returns the origin of a request, if it is a question of an exchange.
-    pub(super) fn origin(&self, request: RequestId) -> Option<RequestOrigin> {
-        self.questions.get(&request).copied()
+    pub(super) fn origin(&self, request_id: RequestId) -> Option<RequestOrigin> {
+        self.questions.get(&request_id).copied()
     }
 
     /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
@@ -236,83 +250,92 @@ impl Mailboxes {
         if mailbox.number() != origin.mailbox {
             return None;
         }
-        self.changed.insert(origin.session);
+        self.changed_sessions.insert(origin.session);
         Some(mailbox)
     }
 
     /// Puts an answer into its mailbox. Hands the answer back if the request is not part of an exchange.
     pub(super) fn deliver(
         &mut self,
-        request: RequestId,
+        request_id: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) -> Option<Result<Answer, PartitionRequestError>> {
-        let Some(origin) = self.questions.remove(&request) else { return Some(answer) };
+        let Some(origin) = self.questions.remove(&request_id) else { return Some(answer) };
         let mailbox = self.mailbox_mut(origin)?;
-        mailbox.open -= 1;
+        mailbox.open_count -= 1;
         if origin.is_urgent {
-            mailbox.urgent -= 1;
+            mailbox.urgent_count -= 1;
         }
-        for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request) == origin.carrier) {
-            poll.batches -= 1;
+        for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request_id) == origin.exchange_id) {
+            poll.pending_batch_count -= 1;
         }
         let bytes = bytes_of(&answer);
-        mailbox.queued.charge(origin.partition, bytes.saturating_sub(origin.expected));
-        mailbox.queued.refund(origin.partition, origin.expected.saturating_sub(bytes));
+        mailbox.queued_reads.charge(origin.partition, bytes.saturating_sub(origin.expected_bytes));
+        mailbox.queued_reads.refund(origin.partition, origin.expected_bytes.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
-        mailbox.ready.push_back(Tagged { tag: origin.tag, partition: origin.partition, answer });
+        mailbox.ready_answers.push_back(TaggedAnswer {
+            tag: origin.tag,
+            partition: origin.partition,
+            answer,
+        });
         None
     }
 
     /// Returns whether a question's mailbox was dropped.
-    pub(super) fn is_orphan(&self, request: RequestId) -> bool {
+    pub(super) fn is_orphan(&self, request_id: RequestId) -> bool {
         let is_gone = |origin: RequestOrigin| {
             self.by_session.get(&origin.session).is_none_or(|mailbox| mailbox.number() != origin.mailbox)
         };
-        self.origin(request).is_some_and(is_gone)
+        self.origin(request_id).is_some_and(is_gone)
     }
 
     /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, request: RequestId, bytes: usize, has_backlog: bool) -> bool {
-        let Some(origin) = self.origin(request) else { return false };
+    pub(super) fn queue(&mut self, request_id: RequestId, bytes: usize, has_backlog: bool) -> bool {
+        let Some(origin) = self.origin(request_id) else { return false };
         let Some(mailbox) = self.mailbox_mut(origin) else { return false };
-        if mailbox.has_grant() && mailbox.queued.is_empty() {
+        if mailbox.has_grant() && mailbox.queued_reads.is_empty() {
             return false;
         }
-        let expected = bytes.min(mailbox.last_grant);
-        mailbox.queued.push_as(origin.partition, expected, (origin.partition, request), !has_backlog);
-        self.questions.insert(request, RequestOrigin { expected, ..origin });
+        let expected_bytes = bytes.min(mailbox.last_grant_bytes);
+        mailbox.queued_reads.push_as(
+            origin.partition,
+            expected_bytes,
+            (origin.partition, request_id),
+            !has_backlog,
+        );
+        self.questions.insert(request_id, RequestOrigin { expected_bytes, ..origin });
         true
     }
 
     /// Returns the maximum size of a read that has waited in the queue.
-    pub(super) fn turn_bytes(&self, request: RequestId) -> usize {
-        let mailbox = self.origin(request).and_then(|origin| self.by_session.get(&origin.session));
-        mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant)
+    pub(super) fn turn_bytes(&self, request_id: RequestId) -> usize {
+        let mailbox = self.origin(request_id).and_then(|origin| self.by_session.get(&origin.session));
+        mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant_bytes)
     }
 
     /// Counts the bytes of a disk read against the grant of its session.
     pub(super) fn reserve(&mut self, origin: RequestOrigin, bytes: usize) {
         if let Some(mailbox) = self.mailbox_mut(origin) {
-            mailbox.reserved += bytes;
+            mailbox.reserved_bytes += bytes;
         }
     }
 
     /// Undoes [`reserve`](Self::reserve).
     pub(super) fn release(&mut self, origin: RequestOrigin, bytes: usize) {
         if let Some(mailbox) = self.mailbox_mut(origin) {
-            mailbox.reserved -= bytes;
+            mailbox.reserved_bytes -= bytes;
         }
     }
 
     /// Sends the replies that are due, and returns the next queued read that has a grant.
     pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
-        while let Some(session) = self.changed.first().copied() {
+        while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {
                 if mailbox.has_grant()
-                    && mailbox.ready.len() < questions_max()
-                    && let Some(next) = mailbox.queued.pop()
+                    && mailbox.ready_answers.len() < questions_max()
+                    && let Some(queued_read) = mailbox.queued_reads.pop()
                 {
-                    return Some(next);
+                    return Some(queued_read);
                 }
                 if let Some(poll) = mailbox.polls.front().copied()
                     && mailbox.is_due(&poll, now)
@@ -322,19 +345,20 @@ impl Mailboxes {
                     self.replies.push_back(mailbox.take_reply(&poll));
                     continue;
                 }
-                let timer = mailbox.polls.iter().map(|poll| poll.until).min().unwrap_or(now + LIFETIME);
-                self.timers.remove(&(mailbox.timer, session));
-                mailbox.timer = timer;
-                self.timers.insert((timer, session));
+                let deadline =
+                    mailbox.polls.iter().map(|poll| poll.deadline).min().unwrap_or(now + MAILBOX_LIFETIME);
+                self.timers.remove(&(mailbox.deadline, session));
+                mailbox.deadline = deadline;
+                self.timers.insert((deadline, session));
             }
-            self.changed.remove(&session);
+            self.changed_sessions.remove(&session);
         }
         None
     }
 
     /// Returns whether [`next_admitted`](Self::next_admitted) has work.
     pub(super) fn has_changed(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed_sessions.is_empty()
     }
 
     /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
@@ -343,7 +367,7 @@ impl Mailboxes {
             if self.by_session.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
                 self.by_session.remove(&session);
             } else {
-                self.changed.insert(session);
+                self.changed_sessions.insert(session);
             }
         }
     }
@@ -403,7 +427,7 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(!admits(&mut mailboxes, 7, questions_max() + 1));
         assert!(admits(&mut mailboxes, 7, questions_max()));
-        for _ in 0..OPEN_MAX {
+        for _ in 0..OPEN_QUESTIONS_MAX {
             mailboxes.open(7, 0, &question());
         }
         assert!(!admits(&mut mailboxes, 7, 1));
@@ -414,12 +438,12 @@ mod tests {
     fn mailbox_with_an_exchange_or_an_answer_is_not_evicted() {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
-        let request = mailboxes.open(7, 0, &question());
+        let request_id = mailboxes.open(7, 0, &question());
         assert_eq!(mailboxes.next_admitted(NOW), None);
         assert!(!admits(&mut mailboxes, 8, 0));
         mailboxes.handle_timeout(NOW + WAIT_MAX);
         assert_eq!(mailboxes.next_admitted(NOW + WAIT_MAX), None);
-        assert_eq!(mailboxes.deliver(request, Err(PartitionRequestError::Busy)), None);
+        assert_eq!(mailboxes.deliver(request_id, Err(PartitionRequestError::Busy)), None);
         assert!(!admits(&mut mailboxes, 8, 0));
     }
 
@@ -428,7 +452,13 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         let now = Instant::ORIGIN;
         let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
-        assert!((1..=3).all(|request| mailboxes.admit(now, None, 1, RequestId::new(request), &exchange)));
+        assert!((1..=3).all(|request_id| mailboxes.admit(
+            now,
+            None,
+            1,
+            RequestId::new(request_id),
+            &exchange
+        )));
         let consume = Consume { from: Offset::default(), bytes: 1000, wait: WAIT_MAX, from_anybody: false };
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let epoch = LeaderEpoch::new(1);
@@ -446,15 +476,15 @@ mod tests {
     fn disk_read_for_a_dropped_mailbox_does_not_affect_its_successor() {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
-        let request = mailboxes.open(7, 0, &question());
-        let origin = mailboxes.origin(request).unwrap();
+        let request_id = mailboxes.open(7, 0, &question());
+        let origin = mailboxes.origin(request_id).unwrap();
         mailboxes.reserve(origin, 1000);
         mailboxes.abandon();
         assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed()), (None, false));
         assert!(admits(&mut mailboxes, 7, 0));
         for change in [Mailboxes::release, Mailboxes::reserve] {
             change(&mut mailboxes, origin, 1000);
-            assert_eq!(mailboxes.by_session[&7].reserved, 0);
+            assert_eq!(mailboxes.by_session[&7].reserved_bytes, 0);
         }
     }
 }

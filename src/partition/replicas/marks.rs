@@ -12,7 +12,7 @@ pub struct Marks {
     /// Bytes of records in the batch.
     pub(super) bytes: usize,
     /// The bytes that the process had accepted when the batch was closed.
-    pub(super) accepted: u64,
+    pub(super) accepted_bytes: u64,
 }
 
 /// The state of one log in a write batch.

@@ -96,7 +96,7 @@ use self::due::Due as _;
 use self::exchange::Exchanged;
 use self::hosted::{Hosted, PendingRead, Turn};
 use self::io::{Message, Output, PartitionRequestError};
-use self::mailboxes::{ExchangeReply, Mailboxes, Tagged};
+use self::mailboxes::{ExchangeReply, Mailboxes, TaggedAnswer};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
 use self::traffic::{Action, Deliveries, Traffic};
@@ -141,7 +141,7 @@ pub struct Replicas {
     /// ID of the cluster. It has one from feature level 5 on.
     cluster: Option<ClusterId>,
     /// Feature level of the cluster.
-    level: u16,
+    feature_level: u16,
     /// Logs on the disk without a replica yet, including tombstone logs.
     stored: SortedMap<PartitionId, Stored>,
     hosted: SortedMap<PartitionId, Hosted>,
@@ -179,7 +179,7 @@ pub struct Replicas {
     /// Latest timestamp with which a log of this process has ended.
     newest_timestamp: WallSeconds,
     /// Number of waiting producers.
-    producers: usize,
+    waiting_producer_count: usize,
     #[serde(skip)]
     arrivals: arrivals::Arrivals,
     proposals: Vec<Alteration>,
@@ -193,13 +193,13 @@ impl Replicas {
         // A follower that fetched less often would drop from the ISR although it has everything.
         let wait_max = settings.wait_max.min(settings.replica.lag_max / 4);
         let settings = Settings { wait_max, ..settings };
-        let newest_timestamp = stored.iter().map(|log| log.chunks.last()).max().unwrap_or_default();
+        let newest_timestamp = stored.iter().map(|log| log.chunks.last_timestamp()).max().unwrap_or_default();
         Replicas {
             own,
             settings,
             session: None,
             cluster: None,
-            level: 0,
+            feature_level: 0,
             stored: stored.into_iter().map(|log| (log.partition, log)).collect(),
             hosted: SortedMap::new(),
             last_incarnation: 0,
@@ -223,7 +223,7 @@ impl Replicas {
             tails: Tails::default(),
             wall: None,
             newest_timestamp,
-            producers: 0,
+            waiting_producer_count: 0,
             arrivals: arrivals::Arrivals::default(),
             proposals: Vec::new(),
             outputs: VecDeque::new(),
@@ -253,7 +253,7 @@ impl Replicas {
 
     /// Sets the feature level of the cluster.
     pub(crate) fn set_feature_level(&mut self, level: u16) {
-        self.level = level;
+        self.feature_level = level;
     }
 
     /// Starts a session after the node has registered.
@@ -266,8 +266,9 @@ impl Replicas {
     pub fn begin(&mut self, session: NodeEpoch, metadata: &Metadata) -> BTreeSet<PartitionId> {
         let previous_session = self.session.replace(session);
         if previous_session.is_some() {
-            let all: Vec<PartitionId> = self.stored.keys().chain(self.hosted.keys()).copied().collect();
-            for id in all {
+            let partitions: Vec<PartitionId> =
+                self.stored.keys().chain(self.hosted.keys()).copied().collect();
+            for id in partitions {
                 self.remove(id);
             }
         }
@@ -303,8 +304,8 @@ impl Replicas {
         if !view.partition.replicas.contains(&self.own) {
             return self.remove(id);
         }
-        let empty = || Stored::new(id, Offset::default(), Offset::default());
-        let mut stored = self.stored.remove(&id).unwrap_or_else(empty);
+        let empty_log = || Stored::new(id, Offset::default(), Offset::default());
+        let mut stored = self.stored.remove(&id).unwrap_or_else(empty_log);
         let tombstones = Tombstones::start(&mut stored, self.stored.remove(&id.tombstones()));
         self.last_incarnation += 1;
         let replica =
@@ -345,8 +346,8 @@ impl Replicas {
     fn step_down(&mut self, id: PartitionId, hosted: &mut Hosted) {
         hosted.replica.step_down();
         while let Some(effect) = hosted.replica.poll() {
-            if let Effect::Reply { request, result } = effect {
-                self.reply_to_producer(request, result);
+            if let Effect::Reply { request: request_id, result } = effect {
+                self.reply_to_producer(request_id, result);
             }
         }
         self.fail_consumers(id, hosted);
@@ -370,7 +371,7 @@ impl Replicas {
                     } else {
                         hosted.chunks.push(batch.first, batch.end(), length, batch.time);
                     }
-                    self.newest_timestamp = self.newest_timestamp.max(hosted.chunks.last());
+                    self.newest_timestamp = self.newest_timestamp.max(hosted.chunks.last_timestamp());
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += bytes;
@@ -391,7 +392,7 @@ impl Replicas {
                     self.change(id, What::Restart(start));
                 }
                 Effect::Propose(alteration) => self.proposals.push(alteration),
-                Effect::Reply { request, result } => self.reply_to_producer(request, result),
+                Effect::Reply { request: request_id, result } => self.reply_to_producer(request_id, result),
                 Effect::Committed(_) => {}
                 Effect::Removed(_) => is_removed = true,
             }
@@ -405,8 +406,8 @@ impl Replicas {
         }
     }
 
-    fn change(&mut self, partition: PartitionId, what: What) {
-        self.outputs.push_back(Action::Other(Output::Change(Change { partition, what })));
+    fn change(&mut self, partition: PartitionId, operation: What) {
+        self.outputs.push_back(Action::Other(Output::Change(Change { partition, what: operation })));
     }
 
     /// Handles a message from another node.
@@ -477,7 +478,7 @@ impl Replicas {
         }
         let mut deliveries = SortedMap::new();
         let mut fetches = SortedMap::new();
-        let mut count = 0;
+        let mut work_done = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
         let phases = [
             SettlePhase { work_limit: limit / 2, takes_touched: true },
@@ -485,31 +486,31 @@ impl Replicas {
             SettlePhase { work_limit: limit, takes_touched: true },
         ];
         for SettlePhase { work_limit, takes_touched } in phases {
-            while count < work_limit {
+            while work_done < work_limit {
                 let bytes = if takes_touched && let Some(id) = self.next_touched() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
                 } else if let Some((node, id)) = self.windows.next_admitted() {
                     self.answer_follower(node, id, Turn::Granted, &mut deliveries)
-                } else if let Some((id, request)) = self.mailboxes.next_admitted(now) {
-                    self.answer_consumer(id, request, Turn::Granted)
+                } else if let Some((id, request_id)) = self.mailboxes.next_admitted(now) {
+                    self.answer_consumer(id, request_id, Turn::Granted)
                 } else {
                     break;
                 };
                 effort::spend(10 + to_u64(bytes / 100));
-                count += 1 + bytes / BYTES_PER_WORK_UNIT;
+                work_done += 1 + bytes / BYTES_PER_WORK_UNIT;
             }
         }
         for (to, fetches) in fetches {
             self.send(to, Traffic::Replication(Message::Fetch(fetches)));
         }
-        for (to, answers) in deliveries {
-            self.send_deliveries(to, answers);
+        for (to, follower_deliveries) in deliveries {
+            self.send_deliveries(to, follower_deliveries);
         }
         if !self.proposals.is_empty() {
             let proposals = core::mem::take(&mut self.proposals);
             self.outputs.push_back(Action::Other(Output::Propose(proposals)));
         }
-        count.min(limit)
+        work_done.min(limit)
     }
 
     /// Processes a touched replica, and returns the bytes of the records that it has sent.
@@ -522,8 +523,8 @@ impl Replicas {
     ) -> usize {
         self.apply_retention(now, id);
         if let Some(Hosted { tombstones, producers, .. }) = self.hosted.get_mut(&id) {
-            let expired = tombstones.expire(now, self.settings.retries_within, producers);
-            self.change_tombstones(id, expired);
+            let tombstone_change = tombstones.expire(now, self.settings.retries_within, producers);
+            self.change_tombstones(id, tombstone_change);
         }
         let bytes = self.answer_followers(id, deliveries) + self.answer_consumers(id);
         self.fetch(now, id, fetches);
@@ -544,7 +545,7 @@ impl Replicas {
 
     /// Returns whether [`settle`](Replicas::settle) has work.
     pub(crate) fn has_touched(&self) -> bool {
-        !self.touched.is_empty() || self.windows.has_opened() || self.mailboxes.has_changed()
+        !self.touched.is_empty() || self.windows.has_unblocked_followers() || self.mailboxes.has_changed()
     }
 
     /// Supplies the current wall-clock time. The node calls this every few seconds.
@@ -585,9 +586,9 @@ impl Replicas {
         let committed = replica.high_watermark();
         let keep = Keep { retention, wall, now, retries_within, committed };
         let Some(start) = chunks.begin(&keep) else { return };
-        let before = replica.log().start;
-        let after = replica.trim(start);
-        if after > before {
+        let old_start = replica.log().start;
+        let new_start = replica.trim(start);
+        if new_start > old_start {
             self.apply_effects(id);
         }
     }
@@ -603,8 +604,8 @@ impl Replicas {
         if hosted.timer == deadline {
             return;
         }
-        if let Some(before) = hosted.timer {
-            self.timers.remove(&(before, id));
+        if let Some(old_deadline) = hosted.timer {
+            self.timers.remove(&(old_deadline, id));
         }
         hosted.timer = deadline;
         if let Some(at) = deadline {
@@ -623,14 +624,14 @@ impl Replicas {
         &mut self,
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
-        let ExchangeReply { request_id: request, mailbox, answers } = self.mailboxes.poll()?;
-        let answers = Vec::from_iter(answers.into_iter().map(|Tagged { tag, partition, answer }| {
+        let ExchangeReply { request_id, mailbox, answers } = self.mailboxes.poll()?;
+        let answers = Vec::from_iter(answers.into_iter().map(|TaggedAnswer { tag, partition, answer }| {
             let has_batches =
                 matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());
-            let is_withheld = has_batches && !may_read(request, partition);
+            let is_withheld = has_batches && !may_read(request_id, partition);
             (tag, if is_withheld { Err(PartitionRequestError::Busy) } else { answer })
         }));
-        Some((request, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))
+        Some((request_id, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))
     }
 
     /// Returns whether nothing is left to process or to output.
@@ -673,9 +674,9 @@ impl Replicas {
         self.hosted.range(first..=last).map(|(id, _)| *id)
     }
 
-    fn reply(&mut self, request: RequestId, answer: Result<io::Answer, PartitionRequestError>) {
-        if let Some(answer) = self.mailboxes.deliver(request, answer) {
-            self.outputs.push_back(Action::Other(Output::Reply { request, answer }));
+    fn reply(&mut self, request_id: RequestId, answer: Result<io::Answer, PartitionRequestError>) {
+        if let Some(answer) = self.mailboxes.deliver(request_id, answer) {
+            self.outputs.push_back(Action::Other(Output::Reply { request: request_id, answer }));
         }
     }
 
@@ -688,19 +689,19 @@ impl Replicas {
         for hosted in self.hosted.values() {
             hosted.assert_invariants();
         }
-        let mut batches = 0;
+        let mut batch_count = 0;
         let mut bytes = 0;
         for hosted in self.hosted.values() {
             let (tail_batches, tail_bytes) = hosted.tail.size();
-            batches += tail_batches;
+            batch_count += tail_batches;
             bytes += tail_bytes;
         }
-        assert_eq!((batches, bytes), (self.tails.batches(), self.tails.bytes()), "the tails are counted");
+        assert_eq!((batch_count, bytes), (self.tails.batches(), self.tails.bytes()), "the tails are counted");
         let timers = self.hosted.iter().filter_map(|(id, hosted)| Some((hosted.timer?, *id)));
         assert_eq!(timers.collect::<BTreeSet<_>>(), self.timers, "a timer for each deadline");
-        let waits = |hosted: &Hosted| hosted.consumers.len();
-        let consumers: usize = self.hosted.values().map(waits).sum();
-        assert_eq!(consumers, self.consumer_deadlines.len(), "a consumer waits once");
+        let consumer_count_of = |hosted: &Hosted| hosted.consumers.len();
+        let consumer_count: usize = self.hosted.values().map(consumer_count_of).sum();
+        assert_eq!(consumer_count, self.consumer_deadlines.len(), "a consumer waits once");
     }
 }
 

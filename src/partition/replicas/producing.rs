@@ -28,11 +28,11 @@ impl Replicas {
     pub fn handle_ask(
         &mut self,
         now: Instant,
-        request: RequestId,
-        (id, epoch): (PartitionId, Option<LeaderEpoch>),
+        request_id: RequestId,
+        (partition_id, epoch): (PartitionId, Option<LeaderEpoch>),
         ask: PartitionRequest,
     ) {
-        self.handle_question(now, request, id, epoch, Question::Plain(ask));
+        self.handle_question(now, request_id, partition_id, epoch, Question::Plain(ask));
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
@@ -40,7 +40,7 @@ impl Replicas {
     pub(crate) fn handle_exchange(
         &mut self,
         now: Instant,
-        request: RequestId,
+        request_id: RequestId,
         exchange: Exchange,
         check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
     ) -> bool {
@@ -48,7 +48,7 @@ impl Replicas {
             return false;
         }
         let is_admitted =
-            self.mailboxes.admit(now, self.session, self.settings.waiting_max, request, &exchange);
+            self.mailboxes.admit(now, self.session, self.settings.waiting_max, request_id, &exchange);
         if !is_admitted {
             return false;
         }
@@ -67,13 +67,13 @@ impl Replicas {
     fn handle_question(
         &mut self,
         now: Instant,
-        request: RequestId,
-        id: PartitionId,
-        epoch: Option<LeaderEpoch>,
+        request_id: RequestId,
+        partition_id: PartitionId,
+        expected_epoch: Option<LeaderEpoch>,
         question: Question,
     ) {
-        if let Err(error) = self.dispatch(now, request, id, epoch, question) {
-            self.reply(request, Err(error));
+        if let Err(error) = self.dispatch(now, request_id, partition_id, expected_epoch, question) {
+            self.reply(request_id, Err(error));
         }
     }
 
@@ -81,42 +81,64 @@ impl Replicas {
     fn dispatch(
         &mut self,
         now: Instant,
-        request: RequestId,
-        id: PartitionId,
-        epoch: Option<LeaderEpoch>,
+        request_id: RequestId,
+        partition_id: PartitionId,
+        expected_epoch: Option<LeaderEpoch>,
         question: Question,
     ) -> Result<(), PartitionRequestError> {
-        self.check_leader_epoch(id, epoch)?;
+        self.check_leader_epoch(partition_id, expected_epoch)?;
         match question {
             Question::Plain(PartitionRequest::Produce(produce)) => {
-                self.produce(now, id, request, None, Producers::judge, produce)?;
+                self.produce(now, partition_id, request_id, None, Producers::judge, produce)?;
             }
             Question::After(preceding_batch, produce) => {
-                self.produce(now, id, request, Some(preceding_batch), Producers::judge, produce)?;
+                self.produce(
+                    now,
+                    partition_id,
+                    request_id,
+                    Some(preceding_batch),
+                    Producers::judge,
+                    produce,
+                )?;
             }
             Question::Fencing(preceding_batch, produce) => {
-                self.produce(now, id, request, preceding_batch, Producers::check_with_fencing, produce)?;
+                self.produce(
+                    now,
+                    partition_id,
+                    request_id,
+                    preceding_batch,
+                    Producers::check_with_fencing,
+                    produce,
+                )?;
             }
             Question::Admits(acks, bytes) => {
-                self.admits(id, acks, to_usize(bytes))?;
-                self.reply(request, Ok(Answer::Produced { first: None }));
+                self.check_admission(partition_id, acks, to_usize(bytes))?;
+                self.reply(request_id, Ok(Answer::Produced { first: None }));
             }
             Question::Search(timestamp) => {
-                let offsets = self.search(id, timestamp)?;
-                self.reply(request, Ok(offsets));
+                let offsets = self.search(partition_id, timestamp)?;
+                self.reply(request_id, Ok(offsets));
             }
             Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(now, id, request, consume, WaitCondition::Records(None))?;
+                self.consume(now, partition_id, request_id, consume, WaitCondition::Records(None))?;
             }
             Question::Range(consume, range_end) => {
-                self.consume(now, id, request, consume, WaitCondition::Records(Some(range_end)))?;
+                self.consume(
+                    now,
+                    partition_id,
+                    request_id,
+                    consume,
+                    WaitCondition::Records(Some(range_end)),
+                )?;
             }
-            Question::Epoch(consume) => self.consume(now, id, request, consume, WaitCondition::Epoch)?,
+            Question::Epoch(consume) => {
+                self.consume(now, partition_id, request_id, consume, WaitCondition::Epoch)?
+            }
             Question::Plain(PartitionRequest::Offsets) => {
-                let offsets = self.offsets(id)?;
-                self.reply(request, Ok(offsets));
+                let offsets = self.offsets(partition_id)?;
+                self.reply(request_id, Ok(offsets));
             }
-            Question::Delete(offset) => self.delete(now, id, request, offset)?,
+            Question::Delete(offset) => self.delete(now, partition_id, request_id, offset)?,
         }
         Ok(())
     }
@@ -124,13 +146,13 @@ impl Replicas {
     /// Returns an error unless the caller knows the same leader epoch as this node.
     fn check_leader_epoch(
         &self,
-        id: PartitionId,
-        epoch: Option<LeaderEpoch>,
+        partition_id: PartitionId,
+        expected_epoch: Option<LeaderEpoch>,
     ) -> Result<(), PartitionRequestError> {
-        let Some(epoch) = epoch else { return Ok(()) };
-        let Some(replica) = self.replica(id) else { return Ok(()) };
+        let Some(expected_epoch) = expected_epoch else { return Ok(()) };
+        let Some(replica) = self.replica(partition_id) else { return Ok(()) };
         let current = replica.view().partition.leader_epoch;
-        match epoch.cmp(&current) {
+        match expected_epoch.cmp(&current) {
             Ordering::Less => Err(PartitionRequestError::EpochFenced { current }),
             Ordering::Equal => Ok(()),
             Ordering::Greater => Err(PartitionRequestError::EpochUnknown { current }),
@@ -141,20 +163,23 @@ impl Replicas {
     fn produce(
         &mut self,
         now: Instant,
-        id: PartitionId,
-        request: RequestId,
+        partition_id: PartitionId,
+        request_id: RequestId,
         preceding_batch: Option<Stamp>,
         check_sequence: fn(&Producers, Stamp, u32) -> Sequel,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
-        let Produce { acks, timeout, count, stamp, records } = produce;
-        let wall = self.append_timestamp(now);
-        let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
-        let time = hosted.chunks.stamp(wall);
-        let until = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let sequence_check = match stamp {
-            Some(stamp) => check_sequence(&hosted.producers, stamp, count),
+        let Produce { acks, timeout, count: record_count, stamp: producer_sequence, records } = produce;
+        let wall_clock_time = self.append_timestamp(now);
+        let hosted = self
+            .hosted
+            .get_mut(&partition_id)
+            .ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
+        let timestamp = hosted.chunks.next_timestamp(wall_clock_time);
+        let deadline = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let sequence_check = match producer_sequence {
+            Some(producer_sequence) => check_sequence(&hosted.producers, producer_sequence, record_count),
             // Without a producer ID there is no sequence to check.
             None => Sequel::Next,
         };
@@ -163,14 +188,16 @@ impl Replicas {
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
-            Sequel::Repeats(written) => hosted.replica.produced_before(request, acks, until, written),
+            Sequel::Repeats(original_batch) => {
+                hosted.replica.produced_before(request_id, acks, deadline, original_batch)
+            }
             Sequel::Next if preceding_batch.is_some_and(|batch| !hosted.producers.contains(batch)) => {
                 return Err(PartitionRequestError::NotAvailable);
             }
             Sequel::Next | Sequel::Gap { .. } => {
                 let log = hosted.replica.log();
                 // Followers reject a batch whose offsets overflow.
-                let would_overflow = log.end.value().checked_add(count.into()).is_none();
+                let would_overflow = log.end.value().checked_add(record_count.into()).is_none();
                 if hosted.replica.leads().is_some() && would_overflow {
                     return Err(PartitionRequestError::OutOfRange {
                         start: log.start,
@@ -178,32 +205,35 @@ impl Replicas {
                     });
                 }
                 hosted.replica.produce(replica::Produce {
-                    request,
+                    request: request_id,
                     acks,
-                    until,
-                    count,
-                    stamp,
-                    time,
+                    until: deadline,
+                    count: record_count,
+                    stamp: producer_sequence,
+                    time: timestamp,
                     records,
                 });
             }
         }
         if acks == Acks::None {
-            self.reply(request, Ok(Answer::Produced { first: None }));
+            self.reply(request_id, Ok(Answer::Produced { first: None }));
         } else {
-            self.producers += 1;
-            self.arrivals.begin(request, now);
+            self.waiting_producer_count += 1;
+            self.arrivals.begin(request_id, now);
         }
-        self.apply_effects(id);
+        self.apply_effects(partition_id);
         Ok(())
     }
 
     /// Checks that a producer's records can be accepted.
     fn validate_produce(&self, produce: &Produce) -> Result<(), PartitionRequestError> {
-        let length = produce.records.len();
+        let batch_bytes = produce.records.len();
         let limit = self.settings.batch_bytes_max;
-        if length > limit {
-            return Err(PartitionRequestError::TooLarge { length: to_u64(length), limit: to_u64(limit) });
+        if batch_bytes > limit {
+            return Err(PartitionRequestError::TooLarge {
+                length: to_u64(batch_bytes),
+                limit: to_u64(limit),
+            });
         }
         if produce.count == 0 {
             return Err(PartitionRequestError::Malformed(records::RecordsError::Count));
@@ -215,25 +245,32 @@ impl Replicas {
         if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
             return Err(records::RecordsError::Count.into());
         }
-        self.check_capacity(length)
+        self.check_capacity(batch_bytes)
     }
 
     /// Returns whether a replica knows that it has written this batch, or a later one of its producer.
     #[doc(hidden)]
     #[must_use]
-    pub fn remembers(&self, id: PartitionId, stamp: Stamp) -> bool {
-        self.hosted.get(&id).is_some_and(|hosted| hosted.producers.contains(stamp))
+    pub fn remembers(&self, partition_id: PartitionId, producer_sequence: Stamp) -> bool {
+        self.hosted.get(&partition_id).is_some_and(|hosted| hosted.producers.contains(producer_sequence))
     }
 
     /// Checks whether a batch of this many bytes would be accepted now.
-    fn admits(&self, id: PartitionId, acks: Acks, bytes: usize) -> Result<(), PartitionRequestError> {
+    fn check_admission(
+        &self,
+        partition_id: PartitionId,
+        acks: Acks,
+        bytes: usize,
+    ) -> Result<(), PartitionRequestError> {
         self.check_capacity(bytes)?;
-        let replica = self.replica(id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let replica =
+            self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         Ok(replica.may_produce(acks)?)
     }
 
-    fn check_capacity(&self, length: usize) -> Result<(), PartitionRequestError> {
-        let is_busy = self.is_disk_busy(length) || self.producers >= self.settings.waiting_max;
+    fn check_capacity(&self, batch_bytes: usize) -> Result<(), PartitionRequestError> {
+        let is_busy =
+            self.is_disk_busy(batch_bytes) || self.waiting_producer_count >= self.settings.waiting_max;
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }
 
@@ -242,10 +279,10 @@ impl Replicas {
         self.arrivals.drain()
     }
 
-    pub(super) fn reply_to_producer(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {
-        self.producers -= 1;
-        self.arrivals.end(request);
-        let answer = result.map(|first| Answer::Produced { first: Some(first) });
-        self.reply(request, answer.map_err(PartitionRequestError::from));
+    pub(super) fn reply_to_producer(&mut self, request_id: RequestId, result: Result<Offset, ProduceError>) {
+        self.waiting_producer_count -= 1;
+        self.arrivals.end(request_id);
+        let answer = result.map(|base_offset| Answer::Produced { first: Some(base_offset) });
+        self.reply(request_id, answer.map_err(PartitionRequestError::from));
     }
 }

@@ -37,9 +37,9 @@ impl Hosted {
     /// Returns the disk read in progress for a reader.
     fn read_slot(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
         match reader {
-            Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.reading),
-            Reader::Consumer(request) => {
-                self.consumers.get_mut(&request).map(|consumer| &mut consumer.reading)
+            Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.pending_read),
+            Reader::Consumer(request_id) => {
+                self.consumers.get_mut(&request_id).map(|consumer| &mut consumer.pending_read)
             }
         }
     }
@@ -49,28 +49,37 @@ impl Replicas {
     pub(super) fn begin_read(&mut self, reader: Reader, read: Read) {
         let hosted = Hosted::of(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
-        let id = self.last_read;
-        let reserved = read.bytes;
-        *hosted.read_slot(reader).expect("the reader waits") = Some(id);
+        let read_id = self.last_read;
+        let reserved_bytes = read.bytes;
+        *hosted.read_slot(reader).expect("the reader waits") = Some(read_id);
         let origin = match reader {
             Reader::Follower(node) => {
-                self.windows.reserve(node, reserved);
+                self.windows.reserve(node, reserved_bytes);
                 None
             }
-            Reader::Consumer(request) => self.mailboxes.origin(request),
+            Reader::Consumer(request_id) => self.mailboxes.origin(request_id),
         };
         if let Some(origin) = origin {
-            self.mailboxes.reserve(origin, reserved);
+            self.mailboxes.reserve(origin, reserved_bytes);
         }
         let incarnation = hosted.incarnation;
         let truncations = hosted.replica.truncations();
         let Read { partition, from, .. } = read;
         let disk_end = hosted.replica.log().durable;
         self.reads.insert(
-            id,
-            PendingRead { partition, from, disk_end, incarnation, truncations, reader, reserved, origin },
+            read_id,
+            PendingRead {
+                partition,
+                from,
+                disk_end,
+                incarnation,
+                truncations,
+                reader,
+                reserved_bytes,
+                origin,
+            },
         );
-        self.queued_reads.push_back((id, read));
+        self.queued_reads.push_back((read_id, read));
         self.read_next();
     }
 
@@ -78,33 +87,33 @@ impl Replicas {
     fn read_next(&mut self) {
         let in_progress_count = self.reads.len() - self.queued_reads.len();
         if in_progress_count < Knob::DiskReads.or(READS_MAX)
-            && let Some((id, read)) = self.queued_reads.pop_front()
+            && let Some((read_id, read)) = self.queued_reads.pop_front()
         {
-            self.outputs.push_back(Action::Other(Output::Read { id, read }));
+            self.outputs.push_back(Action::Other(Output::Read { id: read_id, read }));
         }
     }
 
     /// Ends a disk read, and returns it if its reader still waits for it.
-    fn end_read(&mut self, id: ReadId) -> Option<PendingRead> {
-        let reading = self.reads.remove(&id)?;
+    fn end_read(&mut self, read_id: ReadId) -> Option<PendingRead> {
+        let pending_read = self.reads.remove(&read_id)?;
         self.read_next();
-        if let Reader::Follower(node) = reading.reader {
-            self.windows.release(node, reading.reserved);
+        if let Reader::Follower(node) = pending_read.reader {
+            self.windows.release(node, pending_read.reserved_bytes);
         }
-        if let Some(origin) = reading.origin {
-            self.mailboxes.release(origin, reading.reserved);
+        if let Some(origin) = pending_read.origin {
+            self.mailboxes.release(origin, pending_read.reserved_bytes);
         }
-        let hosted = self.hosted.get_mut(&reading.partition)?;
-        if hosted.incarnation != reading.incarnation {
+        let hosted = self.hosted.get_mut(&pending_read.partition)?;
+        if hosted.incarnation != pending_read.incarnation {
             return None;
         }
         // The reader may have sent another request since, for which another read has begun.
-        let slot = hosted.read_slot(reading.reader)?;
-        if *slot != Some(id) {
+        let slot = hosted.read_slot(pending_read.reader)?;
+        if *slot != Some(read_id) {
             return None;
         }
         *slot = None;
-        Some(reading)
+        Some(pending_read)
     }
 
     /// Handles the result of a disk read.
@@ -118,30 +127,31 @@ impl Replicas {
             return;
         }
         // The read may have overtaken the write of a truncation within this batch.
-        if let Some(last) = batches.last_mut()
-            && last.first < disk_end
-            && disk_end < last.end()
+        if let Some(last_batch) = batches.last_mut()
+            && last_batch.first < disk_end
+            && disk_end < last_batch.end()
         {
-            last.count = u32::try_from(disk_end.value() - last.first.value()).unwrap_or(last.count);
+            last_batch.count =
+                u32::try_from(disk_end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
         }
         match reader {
             Reader::Follower(node) => self.send_read(node, partition, batches),
-            Reader::Consumer(request) => self.on_consumer_read(partition, request, batches),
+            Reader::Consumer(request_id) => self.on_consumer_read(partition, request_id, batches),
         }
     }
 
     /// Handles a failed disk read. A consumer gets an error, and a follower repeats its fetch.
     ///
     /// Returns the position at which the read began.
-    pub(crate) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
-        let PendingRead { partition, from, .. } = *self.reads.get(&id)?;
-        match self.end_read(id).map(|reading| reading.reader) {
+    pub(crate) fn handle_unreadable(&mut self, read_id: ReadId) -> Option<(PartitionId, Offset)> {
+        let PendingRead { partition, from, .. } = *self.reads.get(&read_id)?;
+        match self.end_read(read_id).map(|pending_read| pending_read.reader) {
             Some(Reader::Follower(node)) => {
                 if let Some(hosted) = self.hosted.get_mut(&partition) {
                     hosted.parked.remove(&node);
                 }
             }
-            Some(Reader::Consumer(request)) => self.fail_read(partition, request),
+            Some(Reader::Consumer(request_id)) => self.fail_read(partition, request_id),
             None => {}
         }
         Some((partition, from))

@@ -9,7 +9,7 @@ use super::Replicas;
 use super::hosted::{Hosted, Parked, Reader, Turn};
 use super::io::{Delivery, Message};
 use super::reading::RecordSource;
-use super::tail::length;
+use super::tail::charged_bytes;
 use super::traffic::{Deliveries, Restart, Traffic, WindowProbe};
 use super::window::WindowProgress;
 use crate::base::effort;
@@ -21,9 +21,9 @@ use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
-/// Returns whether the process that has sent a fetch accepts several responses to it. `level` is that of the cluster.
-fn accepts_pipelining(level: u16, replica: &Replica, node: NodeId, fetch: &Fetch) -> bool {
-    level >= PIPELINED_FETCHES || replica.view().supports(node, fetch.session, PIPELINED_FETCHES)
+/// Returns whether the process that has sent a fetch accepts several responses to it. `feature_level` is that of the cluster.
+fn accepts_pipelining(feature_level: u16, replica: &Replica, follower: NodeId, fetch: &Fetch) -> bool {
+    feature_level >= PIPELINED_FETCHES || replica.view().supports(follower, fetch.session, PIPELINED_FETCHES)
 }
 
 fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
@@ -33,10 +33,15 @@ fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
 impl Replicas {
     /// Handles a follower's fetches. Those whose records may still arrive get no second answer, but one
     /// [probe](super::window) for all.
-    pub(super) fn handle_fetches(&mut self, now: Instant, from: NodeId, fetches: Vec<(PartitionId, Fetch)>) {
+    pub(super) fn handle_fetches(
+        &mut self,
+        now: Instant,
+        follower: NodeId,
+        fetches: Vec<(PartitionId, Fetch)>,
+    ) {
         let mut needs_probe = false;
         for (id, fetch) in fetches {
-            let progress = self.serve(now, from, id, fetch);
+            let progress = self.serve(now, follower, id, fetch);
             if progress == WindowProgress::Stalled {
                 needs_probe = true;
             }
@@ -44,36 +49,36 @@ impl Replicas {
         if needs_probe {
             let session = self.session.expect("only a registered process has replicas");
             let probe = self.windows.next_probe(session);
-            self.send(from, Traffic::Probe(probe));
+            self.send(follower, Traffic::Probe(probe));
         }
     }
 
     /// Handles the echo of a probe. A follower that still lacks records from before the probe is made to fetch them at
     /// once, by an answer that only repeats what it knows.
-    pub(super) fn handle_echo(&mut self, from: NodeId, probe: WindowProbe) {
+    pub(super) fn handle_echo(&mut self, follower: NodeId, probe: WindowProbe) {
         // An earlier process of this node has used the same numbers.
         if self.session != Some(probe.session) {
             return;
         }
-        let empty = |(partition, fetch): (PartitionId, Fetch)| {
+        let empty_delivery = |(partition, fetch): (PartitionId, Fetch)| {
             let (high_watermark, start) = fetch.knows;
             without_records(partition, Fetched { fetch, answer: Answer::Matches { high_watermark, start } })
         };
-        let deliveries = self.windows.on_echo(from, probe).into_iter().map(empty).collect();
-        self.send_deliveries(from, deliveries);
+        let deliveries = self.windows.on_echo(follower, probe).into_iter().map(empty_delivery).collect();
+        self.send_deliveries(follower, deliveries);
     }
 
     /// Handles a follower's fetch of one partition.
-    fn serve(&mut self, now: Instant, from: NodeId, id: PartitionId, fetch: Fetch) -> WindowProgress {
+    fn serve(&mut self, now: Instant, follower: NodeId, id: PartitionId, fetch: Fetch) -> WindowProgress {
         let Some(hosted) = self.hosted.get_mut(&id) else {
             let fetched = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
-            self.send_deliveries(from, vec![without_records(id, fetched)]);
+            self.send_deliveries(follower, vec![without_records(id, fetched)]);
             return WindowProgress::Ended;
         };
-        if hosted.replica.is_overtaken(from, &fetch) {
+        if hosted.replica.is_overtaken(follower, &fetch) {
             return WindowProgress::Ended;
         }
-        let fetched = hosted.replica.serve(now, from, fetch);
+        let fetched = hosted.replica.serve(now, follower, fetch);
         let accepts_records = match fetched.answer {
             Answer::Matches { .. } => true,
             // The records may have been deleted since they were sent. A restart would overtake them, and waste them.
@@ -82,37 +87,37 @@ impl Replicas {
         };
         let mut progress = WindowProgress::Ended;
         if accepts_records {
-            let is_strict = !accepts_pipelining(self.level, &hosted.replica, from, &fetch);
-            progress = self.windows.on_fetch(now, from, id, fetch, is_strict);
+            let is_strict = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
+            progress = self.windows.on_fetch(now, follower, id, fetch, is_strict);
         }
         match fetched.answer {
             // Records for this fetch are still in flight.
             _ if progress != WindowProgress::Ended => {}
             Answer::Matches { .. } => {
-                let is_deferred = self.windows.defer(from, id, fetch);
+                let is_deferred = self.windows.defer(follower, id, fetch);
                 if is_deferred {
                     progress = WindowProgress::Stalled;
                 } else {
-                    hosted.park(from, fetch);
+                    hosted.park(follower, fetch);
                 }
             }
             // The fetch may be a delayed one from an earlier epoch or session, so the follower's state stays as it is.
-            Answer::Refused(_) => self.send_deliveries(from, vec![without_records(id, fetched)]),
+            Answer::Refused(_) => self.send_deliveries(follower, vec![without_records(id, fetched)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
-                hosted.parked.remove(&from);
-                self.windows.forget(from, id);
+                hosted.parked.remove(&follower);
+                self.windows.forget(follower, id);
                 // Deletions may move the start again within each round trip, so the records follow the restart at once.
-                let restarted = Fetch { at: hosted.replica.log().start, ..fetch };
+                let fetch_after_restart = Fetch { at: hosted.replica.log().start, ..fetch };
                 let is_empty_and_behind = accepts_records && fetch.last_epoch.is_none();
                 if is_empty_and_behind
-                    && accepts_pipelining(self.level, &hosted.replica, from, &fetch)
-                    && !self.windows.has_queued_copies(from, id, &restarted)
+                    && accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch)
+                    && !self.windows.has_queued_copies(follower, id, &fetch_after_restart)
                 {
-                    hosted.parked.insert(from, Parked::new(restarted));
+                    hosted.parked.insert(follower, Parked::new(fetch_after_restart));
                 }
                 match self.restart_for(id, &fetched) {
-                    Some(restart) => self.send(from, Traffic::Restart(restart)),
-                    None => self.send_deliveries(from, vec![without_records(id, fetched)]),
+                    Some(restart) => self.send(follower, Traffic::Restart(restart)),
+                    None => self.send_deliveries(follower, vec![without_records(id, fetched)]),
                 }
             }
         }
@@ -124,8 +129,9 @@ impl Replicas {
     fn restart_for(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
-        let keeps_own = fetched.fetch.at == Fetch::BEYOND && fetched.fetch.log_start() == start;
-        if self.level < TOMBSTONES || keeps_own {
+        let keeps_own_tombstones =
+            fetched.fetch.at == Fetch::START_QUERY_OFFSET && fetched.fetch.log_start() == start;
+        if self.feature_level < TOMBSTONES || keeps_own_tombstones {
             return None;
         }
         let deleted = self.hosted.get(&partition)?.producers.within(Offset::default()..start);
@@ -135,87 +141,90 @@ impl Replicas {
 
     /// Sends the available records to waiting followers. Returns the number of bytes of records.
     pub(super) fn answer_followers(&mut self, id: PartitionId, deliveries: &mut Deliveries) -> usize {
-        let mut sent = 0;
-        let mut after = None;
-        while let Some(node) = self.hosted.get(&id).and_then(|hosted| hosted.next_parked(after)) {
-            sent += self.answer_follower(node, id, Turn::NotGranted, deliveries);
-            after = Some(node);
+        let mut sent_bytes = 0;
+        let mut previous_follower = None;
+        while let Some(follower) =
+            self.hosted.get(&id).and_then(|hosted| hosted.next_parked(previous_follower))
+        {
+            sent_bytes += self.answer_follower(follower, id, Turn::NotGranted, deliveries);
+            previous_follower = Some(follower);
         }
-        sent
+        sent_bytes
     }
 
     /// Sends a follower the next chunk, if there is one and the follower's window has room. Returns its bytes.
     pub(super) fn answer_follower(
         &mut self,
-        node: NodeId,
+        follower: NodeId,
         id: PartitionId,
         turn: Turn,
         deliveries: &mut Deliveries,
     ) -> usize {
         let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
-        let Some(parked) = hosted.parked.get_mut(&node) else { return 0 };
+        let Some(parked) = hosted.parked.get_mut(&follower) else { return 0 };
         if turn == Turn::Granted {
             parked.is_queued = false;
         }
         let fetch = parked.fetch;
-        let end = hosted.replica.log().end;
-        let fetched = hosted.replica.serve_again(node, fetch);
+        let log_end = hosted.replica.log().end;
+        let fetched = hosted.replica.serve_again(follower, fetch);
         let Answer::Matches { high_watermark, start } = fetched.answer else {
-            hosted.parked.remove(&node);
+            hosted.parked.remove(&follower);
             match self.restart_for(id, &fetched) {
-                Some(restart) => self.send(node, Traffic::Restart(restart)),
-                None => deliveries.entry(node).or_default().push(without_records(id, fetched)),
+                Some(restart) => self.send(follower, Traffic::Restart(restart)),
+                None => deliveries.entry(follower).or_default().push(without_records(id, fetched)),
             }
             return 0;
         };
-        if fetch.at == end {
+        if fetch.at == log_end {
             // There are no new records. The follower learns of a higher high watermark when it repeats its fetch, or
             // with the next records. It is not sent lower values than it knows: they would only make it fetch again.
-            let (committed, known_start) = fetch.knows;
+            let (known_high_watermark, known_start) = fetch.knows;
             let needs_update = core::mem::take(&mut parked.needs_update);
-            if needs_update && (high_watermark > committed || start > known_start) {
-                deliveries.entry(node).or_default().push(without_records(id, fetched));
+            if needs_update && (high_watermark > known_high_watermark || start > known_start) {
+                deliveries.entry(follower).or_default().push(without_records(id, fetched));
             }
             return 0;
         }
-        if parked.reading.is_some() || parked.is_queued {
+        if parked.pending_read.is_some() || parked.is_queued {
             return 0;
         }
-        let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(node));
-        let from = parked.gathered.last().map_or(fetch.at, Batch::end);
-        let remaining = chunk_bytes.saturating_sub(length(&parked.gathered));
-        let is_first_read = from == fetch.at;
+        let chunk_bytes = self.settings.answer_bytes.min(self.windows.chunk_bytes(follower));
+        let read_offset = parked.gathered_batches.last().map_or(fetch.at, Batch::end);
+        let remaining_bytes = chunk_bytes.saturating_sub(charged_bytes(&parked.gathered_batches));
+        let is_first_read = read_offset == fetch.at;
         if turn == Turn::NotGranted && is_first_read {
-            let must_wait = self.windows.queue(node, id, hosted.estimate(from..end, chunk_bytes));
+            let must_wait =
+                self.windows.queue(follower, id, hosted.estimate_bytes(read_offset..log_end, chunk_bytes));
             if must_wait {
-                hosted.parked.entry(node).and_modify(|parked| parked.is_queued = true);
+                hosted.parked.entry(follower).and_modify(|parked| parked.is_queued = true);
                 return 0;
             }
         }
-        match hosted.find(id, from..end, remaining) {
+        match hosted.find(id, read_offset..log_end, remaining_bytes) {
             RecordSource::InMemory(records) => {
-                let bytes = length(&records);
-                let follower_deliveries = deliveries.entry(node).or_default();
-                if let Some(delivery) = self.respond(node, id, fetched, records) {
+                let bytes = charged_bytes(&records);
+                let follower_deliveries = deliveries.entry(follower).or_default();
+                if let Some(delivery) = self.respond(follower, id, fetched, records) {
                     follower_deliveries.push(delivery);
                 }
                 bytes
             }
             RecordSource::OnDisk(read) => {
-                self.begin_read(Reader::Follower(node), read);
+                self.begin_read(Reader::Follower(follower), read);
                 0
             }
         }
     }
 
     /// Sends a follower the records that were read for it.
-    pub(super) fn send_read(&mut self, node: NodeId, id: PartitionId, records: Vec<Batch>) {
+    pub(super) fn send_read(&mut self, follower: NodeId, id: PartitionId, records: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, id);
-        let parked = hosted.parked.get(&node).expect("the follower waits");
-        let fetched = hosted.replica.serve_again(node, parked.fetch);
+        let parked = hosted.parked.get(&follower).expect("the follower waits");
+        let fetched = hosted.replica.serve_again(follower, parked.fetch);
         if matches!(fetched.answer, Answer::Matches { .. }) {
-            let delivery = self.respond(node, id, fetched, records);
-            self.send_deliveries(node, Vec::from_iter(delivery));
+            let delivery = self.respond(follower, id, fetched, records);
+            self.send_deliveries(follower, Vec::from_iter(delivery));
         }
     }
 
@@ -224,37 +233,38 @@ impl Replicas {
     /// A follower that asks for an offset inside a batch gets no records, and no further read until it repeats its fetch.
     fn respond(
         &mut self,
-        node: NodeId,
+        follower: NodeId,
         id: PartitionId,
         fetched: Fetched,
-        read: Vec<Batch>,
+        new_batches: Vec<Batch>,
     ) -> Option<Delivery> {
         let hosted = self.hosted.get_mut(&id)?;
         let fetch = fetched.fetch;
-        let mut records = hosted.parked.remove(&node)?.gathered;
-        let chunk_bytes = self.windows.chunk_bytes(node).min(self.settings.answer_bytes);
-        let fits = records.is_empty() || length(&records) + length(&read) <= chunk_bytes;
-        if fits {
-            records.extend(read);
+        let mut records = hosted.parked.remove(&follower)?.gathered_batches;
+        let chunk_bytes = self.windows.chunk_bytes(follower).min(self.settings.answer_bytes);
+        let fits_in_chunk =
+            records.is_empty() || charged_bytes(&records) + charged_bytes(&new_batches) <= chunk_bytes;
+        if fits_in_chunk {
+            records.extend(new_batches);
         }
         let first_batch = records.first()?;
         if first_batch.first != fetch.at {
             return None;
         }
-        let last = records.last()?;
-        let has_more = last.end() < hosted.replica.log().end;
-        let is_strict = !accepts_pipelining(self.level, &hosted.replica, node, &fetch);
-        let is_short = length(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
-        let can_gather_more = has_more && is_short && fits;
+        let last_batch = records.last()?;
+        let has_more = last_batch.end() < hosted.replica.log().end;
+        let is_strict = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
+        let is_short = charged_bytes(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
+        let can_gather_more = has_more && is_short && fits_in_chunk;
         if is_strict && can_gather_more {
-            hosted.parked.insert(node, Parked { gathered: records, ..Parked::new(fetch) });
+            hosted.parked.insert(follower, Parked { gathered_batches: records, ..Parked::new(fetch) });
             self.touched.insert(id);
             return None;
         }
-        self.windows.record_sent(node, id, fetch, last.end(), length(&records));
+        self.windows.record_sent(follower, id, fetch, last_batch.end(), charged_bytes(&records));
         if has_more && !is_strict {
-            let predicted_fetch = Fetch { at: last.end(), last_epoch: Some(last.epoch), ..fetch };
-            hosted.parked.insert(node, Parked::new(predicted_fetch));
+            let predicted_fetch = Fetch { at: last_batch.end(), last_epoch: Some(last_batch.epoch), ..fetch };
+            hosted.parked.insert(follower, Parked::new(predicted_fetch));
             self.touched.insert(id);
         }
         Some(Delivery { partition: id, fetched, records })
@@ -265,20 +275,20 @@ impl Replicas {
         // The follower can acknowledge nothing of a message before all of it has arrived.
         let bytes_max =
             self.settings.message_bytes.min(self.settings.answer_bytes).min(self.windows.chunk_bytes(to));
-        let mut open = Vec::new();
-        let mut bytes = 0;
+        let mut message_deliveries = Vec::new();
+        let mut message_bytes = 0;
         for delivery in deliveries {
-            let delivery_bytes = length(&delivery.records);
-            if bytes + delivery_bytes > bytes_max && !open.is_empty() {
-                let message = Message::Fetched(core::mem::take(&mut open));
+            let delivery_bytes = charged_bytes(&delivery.records);
+            if message_bytes + delivery_bytes > bytes_max && !message_deliveries.is_empty() {
+                let message = Message::Fetched(core::mem::take(&mut message_deliveries));
                 self.send(to, Traffic::Replication(message));
-                bytes = 0;
+                message_bytes = 0;
             }
-            bytes += delivery_bytes;
-            open.push(delivery);
+            message_bytes += delivery_bytes;
+            message_deliveries.push(delivery);
         }
-        if !open.is_empty() {
-            self.send(to, Traffic::Replication(Message::Fetched(open)));
+        if !message_deliveries.is_empty() {
+            self.send(to, Traffic::Replication(Message::Fetched(message_deliveries)));
         }
     }
 }

@@ -17,24 +17,24 @@ use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
-pub(super) const BATCH_BYTES: usize = 256;
+pub(super) const BATCH_MEMORY_BYTES: usize = 256;
 /// Number of batches in an answer whose cost is small beside that of the answer itself.
 const FEW_BATCHES: usize = 16;
 
 /// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
 /// their records.
-pub(super) fn length(records: &[Batch]) -> usize {
+pub(super) fn charged_bytes(records: &[Batch]) -> usize {
     let bytes: usize = records.iter().map(|batch| batch.records.len()).sum();
-    bytes.max(records.len().saturating_sub(FEW_BATCHES) * BATCH_BYTES)
+    bytes.max(records.len().saturating_sub(FEW_BATCHES) * BATCH_MEMORY_BYTES)
 }
 
 /// The batches in memory of all logs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tails {
     /// The log of each batch, in the order in which the batches were added.
-    order: SortedMap<u64, PartitionId>,
+    partition_by_sequence: SortedMap<u64, PartitionId>,
     /// Number of the next batch.
-    next: u64,
+    next_sequence: u64,
     bytes: usize,
     /// Number of removed batches, for tests.
     #[cfg(test)]
@@ -45,16 +45,16 @@ pub(super) struct Tails {
 impl Tails {
     fn add(&mut self, partition: PartitionId, bytes: usize) -> u64 {
         effort::spend(1);
-        let sequence = self.next;
-        self.order.insert(sequence, partition);
-        self.next += 1;
+        let sequence = self.next_sequence;
+        self.partition_by_sequence.insert(sequence, partition);
+        self.next_sequence += 1;
         self.bytes += bytes;
         sequence
     }
 
     fn remove(&mut self, sequence: u64, bytes: usize) {
         effort::spend(1);
-        self.order.remove(&sequence);
+        self.partition_by_sequence.remove(&sequence);
         self.bytes -= bytes;
         #[cfg(test)]
         {
@@ -64,7 +64,7 @@ impl Tails {
 
     /// Returns the partition whose batch is the oldest.
     pub(super) fn first(&self) -> Option<PartitionId> {
-        self.order.first_key_value().map(|(_, partition)| *partition)
+        self.partition_by_sequence.first_key_value().map(|(_, partition)| *partition)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -73,11 +73,11 @@ impl Tails {
 
     /// Returns the approximate memory that all batches take, in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.bytes + self.batches() * BATCH_BYTES
+        self.bytes + self.batches() * BATCH_MEMORY_BYTES
     }
 
     pub(super) fn batches(&self) -> usize {
-        self.order.len()
+        self.partition_by_sequence.len()
     }
 }
 

@@ -25,7 +25,7 @@ use crate::partition::replica::io::{Batch, Stamp};
 use crate::partition::replica::producers::{Producers, Written};
 
 /// Number of steps in which the tombstones of one retry window expire.
-const STEPS: u32 = 16;
+const EXPIRY_STEPS: u32 = 16;
 
 /// Deleted batches with their producers, in the order of the log.
 pub(crate) type Deleted = Vec<(ProducerId, Written)>;
@@ -38,9 +38,9 @@ pub(super) struct Tombstones {
     /// Start of the partition's log after the last deletion.
     start: Offset,
     /// Whether the time of that deletion is still to be recorded in `starts`.
-    is_new: bool,
+    has_untimed_deletion: bool,
     /// Deletions whose producers are still remembered, the oldest first.
-    starts: VecDeque<Deletion>,
+    deletions: VecDeque<Deletion>,
 }
 
 /// A deletion of records from the partition's log.
@@ -62,7 +62,12 @@ impl Tombstones {
         producers.truncate(log.start);
         producers.extend(&log.producers, log.high_watermark);
         log.producers = producers;
-        Tombstones { end: Some(end), start: log.start.max(end), is_new: true, starts: VecDeque::new() }
+        Tombstones {
+            end: Some(end),
+            start: log.start.max(end),
+            has_untimed_deletion: true,
+            deletions: VecDeque::new(),
+        }
     }
 
     /// Returns whether there is a tombstone log.
@@ -72,35 +77,40 @@ impl Tombstones {
 
     /// Returns whether anything is left to expire.
     pub(super) fn is_pending(&self) -> bool {
-        self.is_new || !self.starts.is_empty()
+        self.has_untimed_deletion || !self.deletions.is_empty()
     }
 
-    /// Handles a new start of the partition's log. Returns the changes of the tombstone log, if the deletion `is_recorded`.
-    pub(super) fn trim(&mut self, start: Offset, producers: &Producers, is_recorded: bool) -> Vec<What> {
-        let before = self.start;
-        self.start = before.max(start);
-        self.is_new = true;
-        if is_recorded { self.append(&producers.within(before..start)) } else { Vec::new() }
+    /// Handles a new start of the partition's log. Returns the changes of the tombstone log, if the deletion `writes_tombstones`.
+    pub(super) fn trim(
+        &mut self,
+        start: Offset,
+        producers: &Producers,
+        writes_tombstones: bool,
+    ) -> Vec<What> {
+        let previous_start = self.start;
+        self.start = previous_start.max(start);
+        self.has_untimed_deletion = true;
+        if writes_tombstones { self.append(&producers.within(previous_start..start)) } else { Vec::new() }
     }
 
     /// Replaces all tombstones, when the partition's log restarts. Returns the changes of the tombstone log.
     pub(super) fn replace(&mut self, start: Offset, deleted: &[(ProducerId, Written)]) -> Vec<What> {
         let removal = self.has_log().then_some(What::Remove);
-        *self = Tombstones { start, is_new: !deleted.is_empty(), ..Tombstones::default() };
+        *self = Tombstones { start, has_untimed_deletion: !deleted.is_empty(), ..Tombstones::default() };
         removal.into_iter().chain(self.append(deleted)).collect()
     }
 
     fn append(&mut self, deleted: &[(ProducerId, Written)]) -> Vec<What> {
         let mut changes = Vec::new();
-        for (producer, written) in deleted {
-            match self.gap_before(written.first) {
+        for (producer, batch) in deleted {
+            match self.gap_before(batch.first) {
                 Some(Gap { count: 0, .. }) => {}
                 Some(Gap { first, count }) => changes.push(tombstone(first, count, None)),
-                None => changes.push(What::Restart(written.first)),
+                None => changes.push(What::Restart(batch.first)),
             }
-            let stamp = Stamp { producer: *producer, sequence: written.sequence };
-            changes.push(tombstone(written.first, written.count, Some(stamp)));
-            self.end = Some(written.end());
+            let producer_sequence = Stamp { producer: *producer, sequence: batch.sequence };
+            changes.push(tombstone(batch.first, batch.count, Some(producer_sequence)));
+            self.end = Some(batch.end());
         }
         changes
     }
@@ -119,22 +129,22 @@ impl Tombstones {
         retries_within: Duration,
         producers: &mut Producers,
     ) -> Option<What> {
-        if self.is_new {
-            self.is_new = false;
+        if self.has_untimed_deletion {
+            self.has_untimed_deletion = false;
             // Deletions in quick succession expire together.
-            match self.starts.back_mut() {
+            match self.deletions.back_mut() {
                 Some(last) if now < last.window_start => last.start = self.start,
                 Some(_) | None => {
-                    self.starts.push_back(Deletion {
+                    self.deletions.push_back(Deletion {
                         start: self.start,
-                        window_start: now + retries_within / STEPS,
+                        window_start: now + retries_within / EXPIRY_STEPS,
                     });
                 }
             }
         }
         let expired_count =
-            self.starts.partition_point(|deletion| deletion.window_start + retries_within <= now);
-        let Deletion { start, .. } = self.starts.drain(..expired_count).next_back()?;
+            self.deletions.partition_point(|deletion| deletion.window_start + retries_within <= now);
+        let Deletion { start, .. } = self.deletions.drain(..expired_count).next_back()?;
         producers.trim(start);
         let tombstone_log_end = self.end?;
         if start < tombstone_log_end {
@@ -152,9 +162,9 @@ struct Gap {
 }
 
 /// Returns the change that appends a tombstone, or a filler for a [`Gap`] if there is no producer.
-fn tombstone(first: Offset, count: u32, stamp: Option<Stamp>) -> What {
+fn tombstone(first: Offset, count: u32, producer_sequence: Option<Stamp>) -> What {
     let epoch = LeaderEpoch::default();
     let time = WallSeconds::UNKNOWN;
     let records = records::encode(&[]);
-    What::Append(Batch { first, epoch, count, stamp, time, records })
+    What::Append(Batch { first, epoch, count, stamp: producer_sequence, time, records })
 }

@@ -46,8 +46,8 @@ impl Upstreams {
     /// quarter of the tolerated lag could drop from the ISR.
     pub(super) fn postpone(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
         if let Some(upstream) = self.0.get_mut(&leader) {
-            let latest = upstream.checked_at + settings.replica.lag_max / 4;
-            upstream.next_check_at = (now + settings.wait_max).min(latest);
+            let latest_check_at = upstream.checked_at + settings.replica.lag_max / 4;
+            upstream.next_check_at = (now + settings.wait_max).min(latest_check_at);
         }
     }
 }

@@ -10,25 +10,25 @@ pub(super) const BATCH_OVERHEAD: u64 = 128;
 /// Totals since the start of the process, in bytes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Usage {
-    pub(super) accepted: u64,
+    pub(super) accepted_bytes: u64,
     /// The part of `accepted` that is durable.
     pub(super) written: u64,
     /// The part of `accepted` that replicas outside of the ISR have copied.
-    pub(super) copied: u64,
+    pub(super) copied_bytes: u64,
     /// No further records are accepted from here on. `None` if the store does not measure its space.
     pub(super) limit: Option<u64>,
 }
 
 impl Usage {
-    pub(super) fn accept(&mut self, length: usize, is_copy: bool) {
-        let bytes = to_u64(length) + BATCH_OVERHEAD;
-        self.accepted += bytes;
-        if is_copy {
-            self.copied += bytes;
+    pub(super) fn accept(&mut self, record_bytes: usize, is_catching_up: bool) {
+        let bytes = to_u64(record_bytes) + BATCH_OVERHEAD;
+        self.accepted_bytes += bytes;
+        if is_catching_up {
+            self.copied_bytes += bytes;
         }
     }
 
     pub(super) fn is_at_limit(&self) -> bool {
-        self.limit.is_some_and(|limit| self.accepted >= limit)
+        self.limit.is_some_and(|limit| self.accepted_bytes >= limit)
     }
 }

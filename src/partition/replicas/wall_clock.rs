@@ -15,9 +15,9 @@ use crate::partition::retention::CLOCK_SKEW_MAX;
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct WallClock {
     /// Last accepted reading.
-    last: Reading,
+    last_reading: Reading,
     /// Start of the steady period.
-    since: Instant,
+    steady_since: Instant,
     is_trusted: bool,
     /// First reading after a jump that is not accepted yet.
     jump: Option<Reading>,
@@ -31,34 +31,39 @@ struct Reading {
 }
 
 impl Reading {
-    fn extended_to(self, now: Instant) -> WallSeconds {
+    fn extrapolate_to(self, now: Instant) -> WallSeconds {
         self.time.plus(now.saturating_since(self.at))
     }
 }
 
 impl WallClock {
     pub(super) fn start(now: Instant, time: WallSeconds) -> WallClock {
-        WallClock { last: Reading { time, at: now }, since: now, is_trusted: false, jump: None }
+        WallClock {
+            last_reading: Reading { time, at: now },
+            steady_since: now,
+            is_trusted: false,
+            jump: None,
+        }
     }
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `trust_delay`.
     pub(super) fn note(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
-        let agrees = |reading: Reading| reading.extended_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_MAX;
-        if agrees(self.last) {
-            self.last = Reading { time, at: now };
+        let agrees_with = |reading: Reading| reading.extrapolate_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_MAX;
+        if agrees_with(self.last_reading) {
+            self.last_reading = Reading { time, at: now };
             self.jump = None;
-            if self.since + trust_delay <= now {
+            if self.steady_since + trust_delay <= now {
                 self.is_trusted = true;
             }
         } else if !self.is_trusted {
             *self = WallClock::start(now, time);
         } else if let Some(jump) = self.jump
-            && agrees(jump)
+            && agrees_with(jump)
         {
             // The new time is accepted once it has been steady for as long as the old one.
             if jump.at + trust_delay <= now {
-                self.last = Reading { time, at: now };
-                self.since = jump.at;
+                self.last_reading = Reading { time, at: now };
+                self.steady_since = jump.at;
                 self.jump = None;
             }
         } else {
@@ -68,7 +73,7 @@ impl WallClock {
 
     /// Returns the wall-clock time at `now`.
     pub(super) fn now(&self, now: Instant) -> WallSeconds {
-        self.last.extended_to(now)
+        self.last_reading.extrapolate_to(now)
     }
 
     /// Returns whether the clock has been steady for long enough to expire records by it.
@@ -77,10 +82,10 @@ impl WallClock {
     }
 
     /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
-    pub(super) fn is_behind(&self, now: Instant, written: WallSeconds) -> bool {
+    pub(super) fn is_behind(&self, now: Instant, written_timestamp: WallSeconds) -> bool {
         let seconds = self.now(now).0;
         let was_never_set = seconds == 0;
-        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_MAX) < written.0;
+        let is_far_behind = seconds.saturating_add(CLOCK_SKEW_MAX) < written_timestamp.0;
         was_never_set || (!self.is_trusted && is_far_behind)
     }
 }

@@ -51,9 +51,9 @@ pub(super) struct Windows {
     /// Upper bound of every window, from the settings.
     bytes_max: usize,
     /// Followers that may have room for a partition that waits.
-    open: BTreeSet<NodeId>,
+    unblocked: BTreeSet<NodeId>,
     /// Number of the last probe to any follower.
-    probes: u64,
+    last_probe: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -63,26 +63,26 @@ struct Follower {
     /// Bytes in flight, and of the disk reads in progress.
     bytes: usize,
     /// Partitions whose records wait for room.
-    waiting: FairQueue<PartitionId, PartitionId>,
+    waiting_partitions: FairQueue<PartitionId, PartitionId>,
     /// Number of the last probe that the follower has echoed.
-    echoed: u64,
+    last_echoed_probe: u64,
     /// Number of the last chunk that was sent.
-    last_sent: u64,
+    last_sent_chunk: u64,
     /// Highest number of a chunk that was acknowledged.
-    last_acknowledged: u64,
+    last_acknowledged_chunk: u64,
     /// Highest number of a chunk that was abandoned. The acknowledgment of a later one clears `abandoned`.
-    last_abandoned: u64,
+    last_abandoned_chunk: u64,
     /// The last [`COPIES_MAX`] abandoned transfers of each partition, the oldest first.
-    abandoned: SortedMap<PartitionId, VecDeque<Abandoned>>,
+    abandoned: SortedMap<PartitionId, VecDeque<AbandonedTransfer>>,
     /// Fetches that wait for abandoned records to leave the link.
-    deferred: SortedMap<PartitionId, Fetch>,
+    deferred_fetches: SortedMap<PartitionId, Fetch>,
 }
 
 /// Records that no longer count toward the window, but may still occupy the link.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Abandoned {
+struct AbandonedTransfer {
     fetch: Fetch,
-    last: Chunk,
+    last_chunk: Chunk,
 }
 
 /// Records of one partition that the follower has not acknowledged.
@@ -101,7 +101,7 @@ struct Chunk {
     end: Offset,
     bytes: usize,
     /// Lowest number of a probe that travels behind it.
-    probe: u64,
+    next_probe_number: u64,
 }
 
 /// What a fetch says about the records in flight.
@@ -117,7 +117,7 @@ pub(super) enum WindowProgress {
 
 impl Windows {
     pub(super) fn new(bytes_max: usize) -> Windows {
-        Windows { followers: SortedMap::new(), bytes_max, open: BTreeSet::new(), probes: 0 }
+        Windows { followers: SortedMap::new(), bytes_max, unblocked: BTreeSet::new(), last_probe: 0 }
     }
 
     fn free_space(&self, follower: &Follower) -> usize {
@@ -132,34 +132,35 @@ impl Windows {
 
     /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
     pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
-        let is_busy = |follower: &Follower| self.free_space(follower) == 0 || !follower.waiting.is_empty();
+        let is_busy =
+            |follower: &Follower| self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty();
         let must_wait = self.followers.get(&node).is_some_and(is_busy);
         let follower = self.followers.entry(node).or_default();
         if must_wait {
-            follower.waiting.push(partition, bytes, partition);
+            follower.waiting_partitions.push(partition, bytes, partition);
         }
         must_wait
     }
 
     /// Returns the next queued partition for which there is room.
     pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
-        while let Some(node) = self.open.first().copied() {
+        while let Some(node) = self.unblocked.first().copied() {
             let has_capacity =
                 self.followers.get(&node).is_some_and(|follower| self.free_space(follower) > 0);
             if has_capacity
                 && let Some(follower) = self.followers.get_mut(&node)
-                && let Some(partition) = follower.waiting.pop()
+                && let Some(partition) = follower.waiting_partitions.pop()
             {
                 return Some((node, partition));
             }
-            self.open.remove(&node);
+            self.unblocked.remove(&node);
         }
         None
     }
 
     /// Returns whether [`next_admitted`](Self::next_admitted) has work.
-    pub(super) fn has_opened(&self) -> bool {
-        !self.open.is_empty()
+    pub(super) fn has_unblocked_followers(&self) -> bool {
+        !self.unblocked.is_empty()
     }
 
     /// Counts the bytes of a disk read.
@@ -171,8 +172,8 @@ impl Windows {
     pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
         let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
         follower.bytes -= bytes;
-        if !follower.waiting.is_empty() {
-            self.open.insert(node);
+        if !follower.waiting_partitions.is_empty() {
+            self.unblocked.insert(node);
         }
     }
 
@@ -186,12 +187,18 @@ impl Windows {
         bytes: usize,
     ) {
         let follower = self.followers.entry(node).or_default();
-        let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, chunks: VecDeque::new() });
-        follower.last_sent += 1;
-        sent.chunks.push_back(Chunk { number: follower.last_sent, end, bytes, probe: self.probes + 1 });
+        let in_flight =
+            follower.in_flight.entry(partition).or_insert(InFlight { fetch, chunks: VecDeque::new() });
+        follower.last_sent_chunk += 1;
+        in_flight.chunks.push_back(Chunk {
+            number: follower.last_sent_chunk,
+            end,
+            bytes,
+            next_probe_number: self.last_probe + 1,
+        });
         follower.bytes += bytes;
         // A single batch can exceed a chunk.
-        follower.waiting.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
+        follower.waiting_partitions.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
     }
 
     /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
@@ -206,43 +213,46 @@ impl Windows {
         is_strict: bool,
     ) -> WindowProgress {
         let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::Ended };
-        let Some(sent) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
-        let before = sent.fetch;
-        let mut arrived = 0;
-        while let Some(chunk) = sent.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
-            arrived += chunk.bytes;
-            follower.last_acknowledged = follower.last_acknowledged.max(chunk.number);
+        let Some(in_flight) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
+        let previous_fetch = in_flight.fetch;
+        let mut acknowledged_bytes = 0;
+        while let Some(chunk) = in_flight.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
+            acknowledged_bytes += chunk.bytes;
+            follower.last_acknowledged_chunk = follower.last_acknowledged_chunk.max(chunk.number);
         }
-        if follower.last_acknowledged > follower.last_abandoned {
+        if follower.last_acknowledged_chunk > follower.last_abandoned_chunk {
             follower.abandoned.clear();
         }
         let is_same_session_and_epoch =
-            before.session == fetch.session && before.leader_epoch == fetch.leader_epoch;
-        let is_wanted = is_same_session_and_epoch && (before == fetch || !is_strict);
+            previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
+        let is_wanted = is_same_session_and_epoch && (previous_fetch == fetch || !is_strict);
         // A chunk is lost if a probe that travelled behind it was echoed.
-        let may_be_on_link = sent.chunks.front().is_some_and(|chunk| follower.echoed < chunk.probe);
+        let may_be_on_link = in_flight
+            .chunks
+            .front()
+            .is_some_and(|chunk| follower.last_echoed_probe < chunk.next_probe_number);
         let may_arrive = is_wanted && may_be_on_link;
         if may_arrive {
-            sent.fetch = fetch;
+            in_flight.fetch = fetch;
         }
-        follower.window.acknowledge(now, arrived);
-        self.release(node, arrived);
+        follower.window.acknowledge(now, acknowledged_bytes);
+        self.release(node, acknowledged_bytes);
         if !may_arrive {
             self.forget(node, partition);
             return WindowProgress::Ended;
         }
-        if arrived > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
+        if acknowledged_bytes > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
 
     /// Returns whether too many copies of the records for a fetch may still occupy the link.
     pub(super) fn has_queued_copies(&self, node: NodeId, partition: PartitionId, fetch: &Fetch) -> bool {
         let Some(follower) = self.followers.get(&node) else { return false };
-        let is_queued_copy = |earlier: &&Abandoned| {
+        let is_queued_copy = |transfer: &&AbandonedTransfer| {
             let is_earlier_epoch =
-                earlier.fetch.session == fetch.session && earlier.fetch.leader_epoch < fetch.leader_epoch;
-            let has_same_records = earlier.last.end > fetch.at;
-            let may_be_on_link =
-                earlier.last.number > follower.last_acknowledged && earlier.last.probe > follower.echoed;
+                transfer.fetch.session == fetch.session && transfer.fetch.leader_epoch < fetch.leader_epoch;
+            let has_same_records = transfer.last_chunk.end > fetch.at;
+            let may_be_on_link = transfer.last_chunk.number > follower.last_acknowledged_chunk
+                && transfer.last_chunk.next_probe_number > follower.last_echoed_probe;
             is_earlier_epoch && has_same_records && may_be_on_link
         };
         let Some(abandoned) = follower.abandoned.get(&partition) else { return false };
@@ -254,44 +264,52 @@ impl Windows {
         let must_wait = self.has_queued_copies(node, partition, &fetch);
         let Some(follower) = self.followers.get_mut(&node) else { return false };
         if must_wait {
-            follower.deferred.insert(partition, fetch);
+            follower.deferred_fetches.insert(partition, fetch);
         } else {
-            follower.deferred.remove(&partition);
+            follower.deferred_fetches.remove(&partition);
         }
         must_wait
     }
 
     /// Returns the next probe of the leader with this session.
     pub(super) fn next_probe(&mut self, session: NodeEpoch) -> WindowProbe {
-        self.probes += 1;
-        WindowProbe { session, number: self.probes }
+        self.last_probe += 1;
+        WindowProbe { session, number: self.last_probe }
     }
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
     /// acknowledged, and the deferred fetches, each of them once.
     pub(super) fn on_echo(&mut self, node: NodeId, probe: WindowProbe) -> Vec<(PartitionId, Fetch)> {
         let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
-        let deferred = core::mem::take(&mut follower.deferred);
-        let before = follower.echoed;
-        follower.echoed = before.max(probe.number);
-        let is_passed = |chunk: &Chunk| before < chunk.probe && chunk.probe <= follower.echoed;
-        let passed = follower.in_flight.iter().filter(|(_, sent)| sent.chunks.front().is_some_and(is_passed));
-        passed.map(|(partition, sent)| (*partition, sent.fetch)).chain(deferred).collect()
+        let deferred = core::mem::take(&mut follower.deferred_fetches);
+        let previous_echo = follower.last_echoed_probe;
+        follower.last_echoed_probe = previous_echo.max(probe.number);
+        let is_overtaken = |chunk: &Chunk| {
+            previous_echo < chunk.next_probe_number && chunk.next_probe_number <= follower.last_echoed_probe
+        };
+        let overtaken_transfers = follower
+            .in_flight
+            .iter()
+            .filter(|(_, in_flight)| in_flight.chunks.front().is_some_and(is_overtaken));
+        overtaken_transfers
+            .map(|(partition, in_flight)| (*partition, in_flight.fetch))
+            .chain(deferred)
+            .collect()
     }
 
     /// Abandons the records of a partition that are in flight to a follower, which frees their part of the window.
     pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
         let Some(follower) = self.followers.get_mut(&node) else { return };
-        let Some(sent) = follower.in_flight.remove(&partition) else { return };
-        if let Some(last) = sent.chunks.back().copied() {
-            follower.last_abandoned = follower.last_abandoned.max(last.number);
+        let Some(in_flight) = follower.in_flight.remove(&partition) else { return };
+        if let Some(last_chunk) = in_flight.chunks.back().copied() {
+            follower.last_abandoned_chunk = follower.last_abandoned_chunk.max(last_chunk.number);
             let abandoned = follower.abandoned.entry(partition).or_default();
             if abandoned.len() == COPIES_MAX {
                 abandoned.pop_front();
             }
-            abandoned.push_back(Abandoned { fetch: sent.fetch, last });
+            abandoned.push_back(AbandonedTransfer { fetch: in_flight.fetch, last_chunk });
         }
-        self.release(node, sent.chunks.iter().map(|chunk| chunk.bytes).sum());
+        self.release(node, in_flight.chunks.iter().map(|chunk| chunk.bytes).sum());
     }
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.

@@ -24,7 +24,7 @@ impl Replicas {
 
     /// Returns the space of the records that replicas outside of the ISR have copied in this process, in bytes.
     pub(crate) fn copied_total(&self) -> u64 {
-        self.usage.copied
+        self.usage.copied_bytes
     }
 
     /// Accepts records only until [`written_total`](Replicas::written_total) will reach `limit`.
@@ -37,8 +37,8 @@ impl Replicas {
     pub(crate) fn footprint(&self, id: PartitionId) -> Option<(u64, Offset)> {
         let Hosted { replica, chunks, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown. Each has a record, and most have more bytes than their overhead.
-        let records = replica.log().end.value() - replica.log().start.value();
-        let overhead = records.saturating_mul(BATCH_OVERHEAD / 2).min(chunks.bytes());
+        let record_count = replica.log().end.value() - replica.log().start.value();
+        let overhead = record_count.saturating_mul(BATCH_OVERHEAD / 2).min(chunks.bytes());
         Some((chunks.bytes() + overhead, replica.log().end))
     }
 
@@ -47,10 +47,10 @@ impl Replicas {
         core::mem::take(&mut self.deleted_bytes)
     }
 
-    /// Returns whether the disk is full, or would have too many bytes to write with `more` additional ones.
-    pub(super) fn is_disk_busy(&self, more: usize) -> bool {
-        let unwritten = self.open_bytes + self.in_flight_bytes + more;
-        unwritten > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
+    /// Returns whether the disk is full, or would have too many bytes to write with `additional_bytes` additional ones.
+    pub(super) fn is_disk_busy(&self, additional_bytes: usize) -> bool {
+        let unwritten_bytes = self.open_bytes + self.in_flight_bytes + additional_bytes;
+        unwritten_bytes > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
     }
 
     /// Closes the open write batch.
@@ -59,26 +59,26 @@ impl Replicas {
     /// it is durable, the caller passes the marks to [`written`](Replicas::written).
     #[must_use]
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
-        let mut committed = Vec::new();
+        let mut commit_changes = Vec::new();
         let bytes = core::mem::take(&mut self.open_bytes);
-        let mut marks = Marks { marks: Vec::new(), bytes, accepted: self.usage.accepted };
+        let mut marks = Marks { marks: Vec::new(), bytes, accepted_bytes: self.usage.accepted_bytes };
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(2);
             let (mark, high_watermark) = hosted.close_batch();
             marks.marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
             if let Some(high_watermark) = high_watermark {
-                committed.push(Change { partition: id, what: What::Committed(high_watermark) });
+                commit_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
             }
         }
         self.in_flight_bytes = marks.bytes;
-        (committed, marks)
+        (commit_changes, marks)
     }
 
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(marks.bytes);
-        self.usage.written = self.usage.written.max(marks.accepted);
+        self.usage.written = self.usage.written.max(marks.accepted_bytes);
         self.touched.append(&mut self.postponed);
         for ReplicaMark { partition, incarnation, mark } in marks.marks {
             if let Some(hosted) = self.hosted.get_mut(&partition)
@@ -94,8 +94,8 @@ impl Replicas {
     /// Removes the oldest batches from memory while there are too many bytes, as far as they are on the disk.
     fn evict_tails(&mut self) {
         while self.tails.memory() > self.settings.tail_bytes {
-            let first = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
-            let Hosted { tail, replica, .. } = first.expect("a tail is cleared with its replica");
+            let oldest_hosted = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
+            let Hosted { tail, replica, .. } = oldest_hosted.expect("a tail is cleared with its replica");
             let is_evicted = tail.evict_first(&mut self.tails, replica.log().durable);
             if !is_evicted {
                 return;

@@ -66,7 +66,7 @@ pub struct HashRing {
     /// Number of points of a node of weight 1.
     points: u32,
     /// Number of each node, by its ID.
-    numbers: SortedMap<String, u32>,
+    index_by_id: SortedMap<String, u32>,
     /// Nodes by number. The number of a removed node is used again.
     nodes: Vec<Option<RingNode>>,
     /// IDs of the same nodes; empty for a free number.
@@ -81,8 +81,8 @@ pub struct HashRing {
     /// The same list with only the upper halves of the positions: less memory to read in a lookup.
     compact_ring: Vec<(u32, u32)>,
     /// For each of 2^`bits` equal parts of the ring, the first point that is not before it.
-    index: Vec<u32>,
-    bits: u32,
+    cell_starts: Vec<u32>,
+    cell_bits: u32,
 }
 
 // The other fields follow from these, except for the numbers of the nodes, which depend on the order of insertion.
@@ -175,15 +175,15 @@ impl HashRing {
     pub fn new(points: u32) -> HashRing {
         let mut ring = HashRing {
             points: points.max(1),
-            numbers: SortedMap::new(),
+            index_by_id: SortedMap::new(),
             nodes: Vec::new(),
             ids: Vec::new(),
             racks: Vec::new(),
             rack_count: 0,
             ring: Vec::new(),
             compact_ring: Vec::new(),
-            index: Vec::new(),
-            bits: 0,
+            cell_starts: Vec::new(),
+            cell_bits: 0,
         };
         ring.build_index();
         ring
@@ -207,10 +207,10 @@ impl HashRing {
     pub fn add_nodes(&mut self, nodes: impl IntoIterator<Item = RingNode>) -> Result<(), RingError> {
         let nodes: Vec<RingNode> = nodes.into_iter().collect();
         let mut added_points = 0;
-        let mut new = BTreeSet::new();
+        let mut new_ids = BTreeSet::new();
         for node in &nodes {
-            let is_repeated = !new.insert(&node.id);
-            if is_repeated || self.numbers.contains_key(&node.id) {
+            let is_repeated = !new_ids.insert(&node.id);
+            if is_repeated || self.index_by_id.contains_key(&node.id) {
                 return Err(RingError::Known(node.id.clone()));
             }
             added_points += self.points_of(node)?;
@@ -220,11 +220,11 @@ impl HashRing {
         }
         let mut new_points: Vec<(u64, u32)> = Vec::new();
         for node in nodes {
-            let number = self.allocate_number(node.id.clone());
-            let hashed = hash::node(&node.id);
-            let points = u32::try_from(self.points_of(&node)?).expect("it is within the bound");
-            new_points.extend((0..points).map(|point| (hash::point(hashed, point), number)));
-            self.nodes[to_usize(number)] = Some(node);
+            let node_index = self.allocate_index(node.id.clone());
+            let id_hash = hash::node(&node.id);
+            let point_count = u32::try_from(self.points_of(&node)?).expect("it is within the bound");
+            new_points.extend((0..point_count).map(|point| (hash::point(id_hash, point), node_index)));
+            self.nodes[to_usize(node_index)] = Some(node);
         }
         self.merge(new_points);
         Ok(())
@@ -236,28 +236,28 @@ impl HashRing {
     ///
     /// Returns [`RingError::Unknown`] if the node is not on the ring.
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
-        let number = self.numbers.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
-        self.nodes[to_usize(number)] = None;
-        self.ring.retain(|(_, owner)| *owner != number);
+        let node_index = self.index_by_id.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
+        self.nodes[to_usize(node_index)] = None;
+        self.ring.retain(|(_, owner)| *owner != node_index);
         self.build_index();
         Ok(())
     }
 
     /// Returns the nodes in ascending order of ID.
     pub fn nodes(&self) -> impl Iterator<Item = &RingNode> {
-        self.numbers.values().filter_map(|number| self.nodes[to_usize(*number)].as_ref())
+        self.index_by_id.values().filter_map(|node_index| self.nodes[to_usize(*node_index)].as_ref())
     }
 
     /// Returns the number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.numbers.len()
+        self.index_by_id.len()
     }
 
     /// Returns whether the ring has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.numbers.is_empty()
+        self.index_by_id.is_empty()
     }
 
     /// Returns the owner of a partition.
@@ -272,8 +272,8 @@ impl HashRing {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        let (_, number) = self.compact_ring.get(self.next(hash::place(key)))?;
-        self.id_of(*number)
+        let (_, node_index) = self.compact_ring.get(self.next_point(hash::place(key)))?;
+        self.id_of(*node_index)
     }
 
     /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
@@ -289,48 +289,51 @@ impl HashRing {
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
         let skipped_max = count - chosen_max;
         let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
-        let (before, after) = self.compact_ring.split_at(self.next(hash::place(key)));
-        for (_, number) in after.iter().chain(before) {
+        let (before, after) = self.compact_ring.split_at(self.next_point(hash::place(key)));
+        for (_, node_index) in after.iter().chain(before) {
             if chosen.len() + skipped.len() == count {
                 break;
             }
             let is_taken =
-                if is_spread { self.shares_rack(*number, &chosen) } else { chosen.contains(number) };
+                if is_spread { self.shares_rack(*node_index, &chosen) } else { chosen.contains(node_index) };
             if !is_taken {
-                chosen.push(*number);
-            } else if skipped.len() < skipped_max && !chosen.contains(number) && !skipped.contains(number) {
-                skipped.push(*number);
+                chosen.push(*node_index);
+            } else if skipped.len() < skipped_max
+                && !chosen.contains(node_index)
+                && !skipped.contains(node_index)
+            {
+                skipped.push(*node_index);
             }
         }
         chosen.extend(skipped);
-        chosen.into_iter().filter_map(|number| self.id_of(number)).collect()
+        chosen.into_iter().filter_map(|node_index| self.id_of(node_index)).collect()
     }
 
     /// Returns the ranges of the ring whose owner differs from their owner on `old`.
     #[must_use]
     pub fn diff(&self, old: &HashRing) -> Vec<Moved> {
         // Between two neighboring points of both rings together, all keys have the same owner.
-        let points = self.ring.iter().chain(&old.ring).map(|(at, _)| *at);
-        let ends: BTreeSet<u64> = points.collect();
-        let Some(last) = ends.last() else { return Vec::new() };
-        let mut moved: Vec<Moved> = Vec::new();
-        let mut before = *last;
-        for end in &ends {
+        let positions = self.ring.iter().chain(&old.ring).map(|(position, _)| *position);
+        let range_ends: BTreeSet<u64> = positions.collect();
+        let Some(last_end) = range_ends.last() else { return Vec::new() };
+        let mut moved_ranges: Vec<Moved> = Vec::new();
+        let mut previous_end = *last_end;
+        for end in &range_ends {
             let from = old.owner_at(*end);
             let to = self.owner_at(*end);
-            let first = before.wrapping_add(1);
-            before = *end;
+            let first = previous_end.wrapping_add(1);
+            previous_end = *end;
             if from == to {
                 continue;
             }
-            if let Some(previous) = moved.last_mut()
+            if let Some(previous) = moved_ranges.last_mut()
                 && previous.last.wrapping_add(1) == first
                 && previous.from.as_deref() == from
                 && previous.to.as_deref() == to
             {
                 previous.last = *end;
             } else {
-                moved.push(Moved {
+                moved_ranges.push(Moved {
                     first,
                     last: *end,
                     from: from.map(str::to_owned),
@@ -338,7 +341,7 @@ impl HashRing {
                 });
             }
         }
-        moved
+        moved_ranges
     }
 
     /// Assigns `keys` to nodes by consistent hashing with bounded loads, and returns the owner of each key.
@@ -358,59 +361,60 @@ impl HashRing {
             return Err(RingError::Empty);
         }
         let mut capacities = self.capacities(to_u64(keys.len()), permille);
-        let mut order: Vec<usize> = (0..keys.len()).collect();
-        order.sort_by_key(|number| (hash::place(keys[*number]), keys[*number], *number));
+        let mut key_order: Vec<usize> = (0..keys.len()).collect();
+        key_order.sort_by_key(|key_index| (hash::place(keys[*key_index]), keys[*key_index], *key_index));
         let mut owners: Vec<u32> = vec![0; keys.len()];
-        for number in order {
-            let start = self.next(hash::place(keys[number]));
+        for key_index in key_order {
+            let start = self.next_point(hash::place(keys[key_index]));
             let (before, after) = self.ring.split_at(start);
             let mut clockwise = after.iter().chain(before).map(|(_, owner)| *owner);
             let owner =
                 clockwise.find(|owner| capacities[to_usize(*owner)] > 0).expect("there is room for all");
             capacities[to_usize(owner)] -= 1;
-            owners[number] = owner;
+            owners[key_index] = owner;
         }
         Ok(owners.into_iter().filter_map(|owner| self.id_of(owner)).collect())
     }
 
-    /// Returns the maximum number of keys for each node, by its number, if there are `keys` in total.
-    fn capacities(&self, keys: u64, permille: u64) -> Vec<u64> {
-        let total: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
-        let bound = |weight: u32| {
-            let share = u128::from(keys) * u128::from(weight) * (1000 + u128::from(permille));
-            saturating_u64(share.div_ceil(total.max(1) * 1000))
+    /// Returns the maximum number of keys for each node, by its number, if there are `key_count` in total.
+    fn capacities(&self, key_count: u64, permille: u64) -> Vec<u64> {
+        let total_weight: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
+        let capacity_for = |weight: u32| {
+            let scaled_share = u128::from(key_count) * u128::from(weight) * (1000 + u128::from(permille));
+            saturating_u64(scaled_share.div_ceil(total_weight.max(1) * 1000))
         };
-        self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| bound(node.weight))).collect()
+        self.nodes.iter().map(|node| node.as_ref().map_or(0, |node| capacity_for(node.weight))).collect()
     }
 
     fn owner_at(&self, position: u64) -> Option<&str> {
-        let (_, number) = self.ring.get(self.next(position))?;
-        self.id_of(*number)
+        let (_, node_index) = self.ring.get(self.next_point(position))?;
+        self.id_of(*node_index)
     }
 
-    fn id_of(&self, number: u32) -> Option<&str> {
-        self.ids.get(to_usize(number)).map(|id| &**id)
+    fn id_of(&self, node_index: u32) -> Option<&str> {
+        self.ids.get(to_usize(node_index)).map(|id| &**id)
     }
 
-    fn shares_rack(&self, number: u32, chosen: &[u32]) -> bool {
-        chosen.iter().any(|other| self.racks[to_usize(*other)] == self.racks[to_usize(number)])
+    fn shares_rack(&self, node_index: u32, chosen: &[u32]) -> bool {
+        chosen.iter().any(|other| self.racks[to_usize(*other)] == self.racks[to_usize(node_index)])
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
-    fn next(&self, position: u64) -> usize {
-        let cell = if self.bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.bits)) };
-        let mut at = to_usize(self.index[cell]);
-        let upper = upper_half(position);
-        while self.compact_ring.get(at).is_some_and(|(point, _)| *point < upper) {
-            at += 1;
+    fn next_point(&self, position: u64) -> usize {
+        let cell = if self.cell_bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.cell_bits)) };
+        let mut point_index = to_usize(self.cell_starts[cell]);
+        let position_upper_half = upper_half(position);
+        while self.compact_ring.get(point_index).is_some_and(|(point, _)| *point < position_upper_half) {
+            point_index += 1;
         }
         // Points with the same upper half are rare; compare their full positions.
         let is_before = |(point, _): (u64, u32)| point < position;
-        while self.compact_ring.get(at).is_some_and(|(point, _)| *point == upper) && is_before(self.ring[at])
+        while self.compact_ring.get(point_index).is_some_and(|(point, _)| *point == position_upper_half)
+            && is_before(self.ring[point_index])
         {
-            at += 1;
+            point_index += 1;
         }
-        if at == self.ring.len() { 0 } else { at }
+        if point_index == self.ring.len() { 0 } else { point_index }
     }
 
     fn points_of(&self, node: &RingNode) -> Result<u64, RingError> {
@@ -423,50 +427,51 @@ impl HashRing {
     }
 
     /// Reserves a number for a new node.
-    fn allocate_number(&mut self, id: String) -> u32 {
-        let free = self.nodes.iter().position(Option::is_none);
-        let number = free.unwrap_or_else(|| {
+    fn allocate_index(&mut self, id: String) -> u32 {
+        let free_index = self.nodes.iter().position(Option::is_none);
+        let node_index = free_index.unwrap_or_else(|| {
             self.nodes.push(None);
             self.nodes.len() - 1
         });
         // The placeholder keeps other nodes from taking the number meanwhile.
-        self.nodes[number] = Some(RingNode::new(&id));
-        let number = u32::try_from(number).expect("there are fewer nodes than points");
-        self.numbers.insert(id, number);
-        number
+        self.nodes[node_index] = Some(RingNode::new(&id));
+        let node_index = u32::try_from(node_index).expect("there are fewer nodes than points");
+        self.index_by_id.insert(id, node_index);
+        node_index
     }
 
     /// Inserts new points in their order. A single new node has few points, so the points between them are copied in
     /// blocks.
-    fn merge(&mut self, mut new: Vec<(u64, u32)>) {
+    fn merge(&mut self, mut new_points: Vec<(u64, u32)>) {
         let nodes = &self.nodes;
-        let id = |number: u32| nodes[to_usize(number)].as_ref().map(|node| node.id.as_str());
-        let order = |(position, node): &(u64, u32), (other_position, other_node): &(u64, u32)| {
-            position.cmp(other_position).then_with(|| id(*node).cmp(&id(*other_node)))
+        let id_of = |node_index: u32| nodes[to_usize(node_index)].as_ref().map(|node| node.id.as_str());
+        let compare_points = |(position, node): &(u64, u32), (other_position, other_node): &(u64, u32)| {
+            position.cmp(other_position).then_with(|| id_of(*node).cmp(&id_of(*other_node)))
         };
-        new.sort_unstable_by(order);
-        let mut merged = Vec::with_capacity(self.ring.len() + new.len());
-        let mut rest = &self.ring[..];
-        for point in new {
-            let (before, after) = rest.split_at(rest.partition_point(|old| order(old, &point).is_lt()));
+        new_points.sort_unstable_by(compare_points);
+        let mut merged = Vec::with_capacity(self.ring.len() + new_points.len());
+        let mut old_points = &self.ring[..];
+        for point in new_points {
+            let (before, after) =
+                old_points.split_at(old_points.partition_point(|old| compare_points(old, &point).is_lt()));
             merged.extend_from_slice(before);
             merged.push(point);
-            rest = after;
+            old_points = after;
         }
-        merged.extend_from_slice(rest);
+        merged.extend_from_slice(old_points);
         self.ring = merged;
         self.build_index();
     }
 
     /// Gives each rack the number of its first node.
-    fn number_racks(&mut self) {
-        let mut named: SortedMap<&str, usize> = SortedMap::new();
+    fn index_racks(&mut self) {
+        let mut rack_by_name: SortedMap<&str, usize> = SortedMap::new();
         self.racks.clear();
         self.rack_count = 0;
-        for (number, node) in self.nodes.iter().enumerate() {
+        for (node_index, node) in self.nodes.iter().enumerate() {
             let name = node.as_ref().and_then(|node| node.rack.as_deref());
-            let rack = name.map_or(number, |name| *named.entry(name).or_insert(number));
-            if node.is_some() && rack == number {
+            let rack = name.map_or(node_index, |name| *rack_by_name.entry(name).or_insert(node_index));
+            if node.is_some() && rack == node_index {
                 self.rack_count += 1;
             }
             self.racks.push(rack);
@@ -474,21 +479,22 @@ impl HashRing {
     }
 
     fn build_index(&mut self) {
-        self.number_racks();
+        self.index_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.ids = self.nodes.iter().map(id).collect();
         // At most a quarter as many cells as points.
-        self.bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
+        self.cell_bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
         self.compact_ring.clear();
-        self.compact_ring.extend(self.ring.iter().map(|(position, number)| (upper_half(*position), *number)));
-        self.index.clear();
-        let mut at = 0;
-        for cell in 0..1_u64 << self.bits {
-            let cell_start = if self.bits == 0 { 0 } else { cell << (u64::BITS - self.bits) };
-            while self.ring.get(at).is_some_and(|(point, _)| *point < cell_start) {
-                at += 1;
+        self.compact_ring
+            .extend(self.ring.iter().map(|(position, node_index)| (upper_half(*position), *node_index)));
+        self.cell_starts.clear();
+        let mut point_index = 0;
+        for cell in 0..1_u64 << self.cell_bits {
+            let cell_start = if self.cell_bits == 0 { 0 } else { cell << (u64::BITS - self.cell_bits) };
+            while self.ring.get(point_index).is_some_and(|(point, _)| *point < cell_start) {
+                point_index += 1;
             }
-            self.index.push(u32::try_from(at).expect("the ring is bounded"));
+            self.cell_starts.push(u32::try_from(point_index).expect("the ring is bounded"));
         }
     }
 }

@@ -126,15 +126,15 @@ fn messages_for_deleted_topic_do_not_affect_recreated_topic() {
     world.topic = new;
     world.messages.extend(late);
     world.run();
-    let request = world.produce(1, 0, &["new"]);
+    let request_id = world.produce(1, 0, &["new"]);
     world.run();
-    assert_eq!(world.replies[&request], first(0), "it begins with nothing");
+    assert_eq!(world.replies[&request_id], first(0), "it begins with nothing");
     assert_eq!(world.values(1, 0, 0), ["new"]);
     world.topic = old;
-    let request = world.produce(1, 0, &["late"]);
+    let request_id = world.produce(1, 0, &["late"]);
     world.run();
     let refused = Err(PartitionRequestError::PartitionUnknown(world.partition(0)));
-    assert_eq!(world.replies[&request], refused);
+    assert_eq!(world.replies[&request_id], refused);
     assert!(world.hosts.values().all(|host| host.disk.get(world.partition(0)).is_none()), "its log is gone");
 }
 

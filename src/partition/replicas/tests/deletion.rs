@@ -16,9 +16,9 @@ impl World {
 
     /// Sends the batch of producer 7 to a node, and returns the answer.
     fn retry(&mut self, node: u64) -> Result<Answer, PartitionRequestError> {
-        let request = self.ask(node, 0, PartitionRequest::Produce(produce(&["once"], Some((7, 0)))));
+        let request_id = self.ask(node, 0, PartitionRequest::Produce(produce(&["once"], Some((7, 0)))));
         self.sleep(1000);
-        self.replies[&request].clone()
+        self.replies[&request_id].clone()
     }
 
     fn tombstone_logs(&self) -> usize {

@@ -27,9 +27,9 @@ fn read_that_overtakes_a_truncation_returns_no_truncated_records() {
     let epoch = world.metadata.partition(world.partition(0)).unwrap().leader_epoch;
     world.forge(FetchAnswer::Diverges { epoch, end: Offset::new(1) });
     let consume = Consume { from: Offset::new(0), bytes: 1000, wait: Duration::ZERO, from_anybody: true };
-    let request = world.ask(2, 0, PartitionRequest::Consume(consume));
+    let request_id = world.ask(2, 0, PartitionRequest::Consume(consume));
     world.drain(id(2));
-    let Ok(Answer::Consumed { batches, .. }) = &world.replies[&request] else {
+    let Ok(Answer::Consumed { batches, .. }) = &world.replies[&request_id] else {
         panic!("the read has failed")
     };
     assert_eq!(Vec::from_iter(batches.iter().map(|batch| batch.count)), [1]);
@@ -41,9 +41,9 @@ fn leader_rejects_a_batch_whose_offsets_overflow() {
     let start = Offset::new(u64::MAX - 1);
     world.forge(FetchAnswer::OutOfRange { start });
     world.elect(0, 2);
-    let request = world.produce(2, 0, &["a", "b"]);
+    let request_id = world.produce(2, 0, &["a", "b"]);
     world.drain(id(2));
-    assert_eq!(world.replies[&request], Err(PartitionRequestError::OutOfRange { start, end: start }));
+    assert_eq!(world.replies[&request_id], Err(PartitionRequestError::OutOfRange { start, end: start }));
 }
 
 #[test]

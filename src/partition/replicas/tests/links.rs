@@ -97,24 +97,24 @@ fn a_follower_catches_up_at_the_speed_of_a_slow_link() {
 fn after_lost_records() -> (World, RequestId) {
     let mut world = World::new(1, Settings::default());
     world.run();
-    let request = world.produce(1, 0, &["a"]);
+    let request_id = world.produce(1, 0, &["a"]);
     world.drain(id(1));
     world.messages.clear();
-    (world, request)
+    (world, request_id)
 }
 
 #[test]
 fn lost_records_are_resent_on_first_fetch_retry() {
-    let (mut world, request) = after_lost_records();
+    let (mut world, request_id) = after_lost_records();
     world.sleep(500);
-    assert_eq!(world.replies[&request], first(0));
+    assert_eq!(world.replies[&request_id], first(0));
 }
 
 /// Each step carries one kind of message: repeated fetch, probe, echo, empty answer, fetch, records.
 #[test]
 fn message_lost_during_recovery_costs_one_more_fetch_retry() {
     for steps in 0..6 {
-        let (mut world, request) = after_lost_records();
+        let (mut world, request_id) = after_lost_records();
         world.run();
         world.now = world.now + world.settings.wait_max;
         for host in world.hosts.values_mut() {
@@ -128,9 +128,9 @@ fn message_lost_during_recovery_costs_one_more_fetch_retry() {
         }
         assert_eq!(world.messages.drain(..).count(), 2, "after {steps} steps");
         world.run();
-        assert!(!world.replies.contains_key(&request), "after {steps} steps");
+        assert!(!world.replies.contains_key(&request_id), "after {steps} steps");
         world.sleep(500);
-        assert_eq!(world.replies[&request], first(0), "after {steps} steps");
+        assert_eq!(world.replies[&request_id], first(0), "after {steps} steps");
     }
 }
 
@@ -157,9 +157,9 @@ fn overtaken_fetch_does_not_resend_records() {
     world.hosts.get_mut(&id(2)).unwrap().replicas.handle_timeout(world.now);
     world.drain(id(2));
     let late = world.messages.pop_front().expect("the follower retries its fetch");
-    let request = world.produce(1, 0, &["a"]);
+    let request_id = world.produce(1, 0, &["a"]);
     world.run();
-    assert_eq!(world.replies[&request], first(0));
+    assert_eq!(world.replies[&request_id], first(0));
     world.messages.push_back(late);
     world.deliver();
     world.drain(id(1));

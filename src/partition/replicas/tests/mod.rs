@@ -176,7 +176,7 @@ impl World {
 
     fn restart(&mut self, node: u64) {
         let host = self.hosts.get_mut(&id(node)).unwrap();
-        let level = host.replicas.level;
+        let level = host.replicas.feature_level;
         let cluster = host.replicas.cluster;
         host.replicas = Replicas::start(id(node), self.settings, host.disk.stored());
         host.replicas.note_cluster(cluster);
@@ -188,11 +188,11 @@ impl World {
 
     fn ask(&mut self, node: u64, number: u32, ask: PartitionRequest) -> RequestId {
         self.requests += 1;
-        let request = RequestId::new(self.requests);
+        let request_id = RequestId::new(self.requests);
         let partition = self.partition(number);
         let host = self.hosts.get_mut(&id(node)).unwrap();
-        host.replicas.handle_ask(self.now, request, (partition, None), ask);
-        request
+        host.replicas.handle_ask(self.now, request_id, (partition, None), ask);
+        request_id
     }
 
     fn produce(&mut self, node: u64, number: u32, values: &[&'static str]) -> RequestId {
@@ -268,8 +268,11 @@ impl World {
                     self.messages.push_back((node, to, message));
                 }
                 Output::Propose(alterations) => self.proposals.push(alterations),
-                Output::Reply { request, answer } => {
-                    assert!(self.replies.insert(request, answer).is_none(), "{request} is answered twice");
+                Output::Reply { request: request_id, answer } => {
+                    assert!(
+                        self.replies.insert(request_id, answer).is_none(),
+                        "{request_id} is answered twice"
+                    );
                 }
                 Output::Read { id, read } => {
                     let batches = host.disk.read(&read);
@@ -306,10 +309,10 @@ impl World {
     fn values(&mut self, node: u64, number: u32, from: u64) -> Vec<String> {
         let consume =
             Consume { from: Offset::new(from), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
-        let request = self.ask(node, number, PartitionRequest::Consume(consume));
+        let request_id = self.ask(node, number, PartitionRequest::Consume(consume));
         self.run();
-        let Ok(Answer::Consumed { batches, .. }) = &self.replies[&request] else {
-            panic!("{:?}", self.replies[&request])
+        let Ok(Answer::Consumed { batches, .. }) = &self.replies[&request_id] else {
+            panic!("{:?}", self.replies[&request_id])
         };
         let unpack = |batch: &replica::io::Batch| {
             let all = records::decode(&batch.records, batch.count).unwrap();
@@ -345,11 +348,11 @@ fn first(first: u64) -> Result<Answer, PartitionRequestError> {
 fn acknowledged_records_are_on_every_disk() {
     let mut world = World::new(1, Settings::default());
     world.run();
-    let request = world.produce(1, 0, &["a", "b"]);
-    while !world.replies.contains_key(&request) {
+    let request_id = world.produce(1, 0, &["a", "b"]);
+    while !world.replies.contains_key(&request_id) {
         assert!(world.step(), "it is answered");
     }
-    assert_eq!(world.replies[&request], first(0));
+    assert_eq!(world.replies[&request_id], first(0));
     for host in world.hosts.values() {
         assert_eq!(host.disk.get(world.partition(0)).unwrap().end(), Offset::new(2));
     }
@@ -401,8 +404,8 @@ fn retried_batch_is_written_exactly_once_across_leaders() {
     let next = world.ask(2, 0, stamped(2));
     let gap = world.ask(2, 0, stamped(9));
     world.run();
-    for request in before.into_iter().chain([again, elsewhere]) {
-        assert_eq!(world.replies[&request], first(0));
+    for request_id in before.into_iter().chain([again, elsewhere]) {
+        assert_eq!(world.replies[&request_id], first(0));
     }
     assert_eq!(world.replies[&next], first(2));
     assert_eq!(world.replies[&gap], Err(PartitionRequestError::OutOfSequence { expected: 4 }));
@@ -470,9 +473,9 @@ fn follower_redirects_request_to_leader() {
         PartitionRequest::Offsets,
     ];
     for ask in asks {
-        let request = world.ask(2, 0, ask);
+        let request_id = world.ask(2, 0, ask);
         world.run();
-        assert_matches!(world.replies[&request], Err(PartitionRequestError::NotLeader { leader: Some(leader), .. }) if leader == id(1));
+        assert_matches!(world.replies[&request_id], Err(PartitionRequestError::NotLeader { leader: Some(leader), .. }) if leader == id(1));
     }
 }
 
@@ -512,17 +515,17 @@ fn invalid_batches_are_rejected_and_not_written() {
         (unsafe_stamp, PartitionRequestError::StampWithoutAll),
     ];
     for (produce, error) in cases {
-        let request = world.ask(1, 0, PartitionRequest::Produce(produce));
+        let request_id = world.ask(1, 0, PartitionRequest::Produce(produce));
         world.run();
-        assert_eq!(world.replies[&request], Err(error));
+        assert_eq!(world.replies[&request_id], Err(error));
     }
     assert_eq!(world.replies.len(), 5);
-    let request = world.ask(1, 0, PartitionRequest::Offsets);
+    let request_id = world.ask(1, 0, PartitionRequest::Offsets);
     world.run();
     let zero = Offset::new(0);
     let followers = vec![(id(2), zero), (id(3), zero)];
     let nothing = Answer::Offsets { start: zero, high_watermark: zero, end: zero, followers };
-    assert_eq!(world.replies[&request], Ok(nothing));
+    assert_eq!(world.replies[&request_id], Ok(nothing));
 }
 
 #[test]
@@ -565,11 +568,11 @@ fn silent_follower_leaves_isr_and_pending_records_commit() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.hosts.get_mut(&id(3)).unwrap().is_up = false;
-    let request = world.produce(1, 0, &["a"]);
+    let request_id = world.produce(1, 0, &["a"]);
     world.sleep(4_000);
-    assert!(!world.replies.contains_key(&request));
+    assert!(!world.replies.contains_key(&request_id));
     world.sleep(7_000);
-    assert_eq!(world.replies[&request], Err(PartitionRequestError::TimedOut));
+    assert_eq!(world.replies[&request_id], Err(PartitionRequestError::TimedOut));
     assert_eq!(world.in_sync(0), 2);
     assert_eq!(world.values(1, 0, 0), ["a"], "it is committed after all");
 }
@@ -579,25 +582,25 @@ fn lost_message_is_recovered_by_retry() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.sleep(100);
-    let request = world.produce(1, 0, &["a"]);
+    let request_id = world.produce(1, 0, &["a"]);
     world.drain(id(1));
     world.messages.clear();
     world.sleep(1_100);
-    assert_eq!(world.replies[&request], first(0));
+    assert_eq!(world.replies[&request_id], first(0));
 }
 
 #[test]
 fn records_corrupted_in_transit_are_fetched_again() {
     let mut world = World::new(1, Settings::default());
     world.run();
-    let request = world.produce(1, 0, &["a"]);
+    let request_id = world.produce(1, 0, &["a"]);
     world.drain(id(1));
     for (_, _, message) in &mut world.messages {
         let Message::Fetched(deliveries) = message else { continue };
         deliveries[0].records[0].records = Bytes::from_static(b"something else");
     }
     world.sleep(1_100);
-    assert_eq!(world.replies[&request], first(0));
+    assert_eq!(world.replies[&request_id], first(0));
     assert_eq!(world.values(1, 0, 0), ["a"]);
 }
 
@@ -627,10 +630,10 @@ fn caught_up_follower_stays_in_isr_with_any_timeout_settings() {
         let mut world = World::new(1, Settings { replica, wait_max, ..Settings::default() });
         for _ in 0..10 {
             world.sleep(30_450);
-            let request = world.produce(1, 0, &["a"]);
+            let request_id = world.produce(1, 0, &["a"]);
             world.run();
             world.sleep(1_000);
-            assert!(world.replies[&request].is_ok(), "lag_max {lag_max:?}, wait_max {wait_max:?}");
+            assert!(world.replies[&request_id].is_ok(), "lag_max {lag_max:?}, wait_max {wait_max:?}");
         }
         let replica = world.hosts[&id(1)].replicas.replica(world.partition(0)).unwrap();
         assert_eq!(replica.stats().put_out, 0, "lag_max {lag_max:?}, wait_max {wait_max:?}");

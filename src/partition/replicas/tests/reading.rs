@@ -96,9 +96,9 @@ fn new_leader_below_min_isr_serves_committed_records_but_reports_no_end() {
     // The dead leader may have acknowledged the second record.
     let next = Consume { from: Offset::new(1), bytes: 1 << 20, wait: Duration::ZERO, from_anybody: false };
     for ask in [PartitionRequest::Offsets, PartitionRequest::Consume(next)] {
-        let request = world.ask(2, 0, ask);
+        let request_id = world.ask(2, 0, ask);
         world.sleep(100);
-        assert_eq!(world.replies[&request], Err(PartitionRequestError::NotAvailable));
+        assert_eq!(world.replies[&request_id], Err(PartitionRequestError::NotAvailable));
     }
     world.restart(3);
     world.sleep(10_000);
@@ -149,14 +149,14 @@ fn empty_disk_read_is_retried() {
 fn deletion_reaches_the_start_of_an_unreadable_batch() {
     let mut world = behind(0);
     let partition = world.partition(0);
-    let request = RequestId::new(100);
+    let request_id = RequestId::new(100);
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
-    leader.delete(world.now, partition, request, Offset::new(2)).unwrap();
+    leader.delete(world.now, partition, request_id, Offset::new(2)).unwrap();
     let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };
     world.hosts.get_mut(&id(1)).unwrap().replicas.handle_unreadable(read);
     world.sleep(1000);
     assert_eq!(world.starts(), [2; 3]);
-    assert!(world.replies[&request].is_ok());
+    assert!(world.replies[&request_id].is_ok());
 }
 
 #[test]
