@@ -71,11 +71,11 @@ pub(in crate::node) struct Export {
     entries: Option<CommittedEntries>,
     database: Option<Archive>,
     /// The rest of the last encoded part.
-    unsent: Bytes,
+    unsent_bytes: Bytes,
     /// Number of the next fragment, once the data is pinned.
-    next: Option<u64>,
+    next_fragment_number: Option<u64>,
     /// The fragment before that one, in case the client repeats its request.
-    last: Option<(ExportResult, Bytes)>,
+    last_fragment: Option<(ExportResult, Bytes)>,
 }
 
 impl Export {
@@ -83,10 +83,10 @@ impl Export {
     pub(in crate::node) fn open(
         &mut self,
         database: Option<&DatabaseHandle>,
-        snapshot: LogIndex,
+        snapshot_index: LogIndex,
     ) -> (ExportResult, Bytes) {
         *self = Export::default();
-        match database.map(|database| database.archive_after(snapshot)) {
+        match database.map(|database| database.archive_after(snapshot_index)) {
             Some(Ok(None)) => return (ExportResult::NotNow, Bytes::new()),
             Some(Err(error)) => return (ExportResult::Failed, error.message.into()),
             Some(Ok(archive)) => self.database = archive,
@@ -99,51 +99,53 @@ impl Export {
     pub(in crate::node) fn pin(&mut self, snapshot: Bytes, entries: CommittedEntries) {
         self.snapshot = snapshot;
         self.entries = Some(entries);
-        self.next = Some(0);
+        self.next_fragment_number = Some(0);
     }
 
-    /// Returns a fragment of about `bytes` bytes. A part has several only if one entry, row or call is larger.
-    pub(in crate::node) fn read(&mut self, number: u64, bytes: usize) -> (ExportResult, Bytes) {
-        if self.next == Some(number) {
-            let fragment = self.next_fragment(bytes).unwrap_or_else(|error| {
+    /// Returns a fragment of about `part_bytes` bytes. A part has several only if one entry, row or call is larger.
+    pub(in crate::node) fn read(&mut self, fragment_number: u64, part_bytes: usize) -> (ExportResult, Bytes) {
+        if self.next_fragment_number == Some(fragment_number) {
+            let fragment = self.next_fragment(part_bytes).unwrap_or_else(|error| {
                 let is_revoked = self.database.as_ref().is_some_and(Archive::is_dropped);
                 let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
                 (result, error.message.into())
             });
-            self.next = Some(number + 1);
-            self.last = Some(fragment);
+            self.next_fragment_number = Some(fragment_number + 1);
+            self.last_fragment = Some(fragment);
         }
-        let is_last_fragment = self.next == number.checked_add(1);
-        match &self.last {
+        let is_last_fragment = self.next_fragment_number == fragment_number.checked_add(1);
+        match &self.last_fragment {
             Some(fragment) if is_last_fragment => fragment.clone(),
             Some(_) | None => (ExportResult::Released, Bytes::new()),
         }
     }
 
-    fn next_fragment(&mut self, bytes: usize) -> Result<(ExportResult, Bytes), CallError> {
-        if self.unsent.is_empty() {
-            let Some(part) = self.next_part(bytes)? else {
+    fn next_fragment(&mut self, part_bytes: usize) -> Result<(ExportResult, Bytes), CallError> {
+        if self.unsent_bytes.is_empty() {
+            let Some(part) = self.next_part(part_bytes)? else {
                 return Ok((ExportResult::Complete, Bytes::new()));
             };
-            self.unsent = codec::encode(&part).into();
+            self.unsent_bytes = codec::encode(&part).into();
         }
         // The encoding makes a part somewhat larger than its target size, which must not split it.
-        let fragment_bytes_max = 2 * bytes;
-        let fragment = self.unsent.split_to(self.unsent.len().min(fragment_bytes_max));
-        Ok((ExportResult::Fragment { ends_part: self.unsent.is_empty() }, fragment))
+        let fragment_bytes_max = 2 * part_bytes;
+        let fragment = self.unsent_bytes.split_to(self.unsent_bytes.len().min(fragment_bytes_max));
+        Ok((ExportResult::Fragment { ends_part: self.unsent_bytes.is_empty() }, fragment))
     }
 
-    fn next_part(&mut self, bytes: usize) -> Result<Option<StatePart>, CallError> {
+    fn next_part(&mut self, part_bytes: usize) -> Result<Option<StatePart>, CallError> {
         if !self.snapshot.is_empty() {
-            return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(self.snapshot.len().min(bytes)))));
+            return Ok(Some(StatePart::Snapshot(
+                self.snapshot.split_to(self.snapshot.len().min(part_bytes)),
+            )));
         }
         // The empty rest would keep the whole buffer alive.
         self.snapshot = Bytes::new();
-        if let Some(entries) = self.entries.as_mut().and_then(|entries| entries.take(bytes)) {
+        if let Some(entries) = self.entries.as_mut().and_then(|entries| entries.take(part_bytes)) {
             return Ok(Some(StatePart::Entries(entries)));
         }
         self.entries = None;
         let Some(database) = &mut self.database else { return Ok(None) };
-        Ok(database.next_part(bytes)?.map(StatePart::Database))
+        Ok(database.next_part(part_bytes)?.map(StatePart::Database))
     }
 }

@@ -34,9 +34,9 @@ use crate::raft::Position;
 /// Maximum number of exports at a time. Each one can hold a snapshot that the node has replaced.
 const SESSIONS_MAX: usize = 4;
 /// Time without a request after which an export is released.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time without a request after which a new export may take its place.
-const IDLE_MIN: Duration = Duration::from_secs(10);
+const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 /// Size of a part, in chunks of a snapshot.
 const CHUNKS_PER_PART: u64 = 4;
 /// Maximum size of a part.
@@ -55,7 +55,7 @@ struct Session {
     /// Index that the export must include.
     includes: LogIndex,
     /// The request for which a job is running.
-    waiting: Option<RequestId>,
+    pending_request: Option<RequestId>,
     last_used_at: Instant,
 }
 
@@ -64,100 +64,105 @@ impl Exports {
         &mut self,
         cx: &mut Context,
         id: RequestId,
-        key: u64,
+        export_id: u64,
         request: ExportRequest,
     ) {
-        if self.sessions.get(&key).is_some_and(|session| session.waiting.is_some()) {
+        if self.sessions.get(&export_id).is_some_and(|session| session.pending_request.is_some()) {
             return cx.reject_request(id, Rejection::Busy);
         }
-        match (request, self.sessions.get_mut(&key)) {
-            (ExportRequest::Begin { includes }, _) => self.begin(cx, id, key, includes),
-            (ExportRequest::Read(number), Some(session)) => {
-                session.waiting = Some(id);
+        match (request, self.sessions.get_mut(&export_id)) {
+            (ExportRequest::Begin { includes: required_index }, _) => {
+                self.begin(cx, id, export_id, required_index)
+            }
+            (ExportRequest::Read(fragment_number), Some(session)) => {
+                session.pending_request = Some(id);
                 let configured_bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
                 let part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
-                run(cx, key, move |export| export.read(number, part_bytes));
+                spawn_job(cx, export_id, move |export| export.read(fragment_number, part_bytes));
             }
             (ExportRequest::Read(_) | ExportRequest::End, _) => {
-                self.release(cx, key);
-                answer(cx, id, key, ExportResult::Released, &[]);
+                self.release(cx, export_id);
+                send_result(cx, id, export_id, ExportResult::Released, &[]);
             }
         }
     }
 
-    fn begin(&mut self, cx: &mut Context, id: RequestId, key: u64, includes: LogIndex) {
-        if !self.has_capacity(key)
-            && let Some((last_used_at, idle)) = self.oldest()
-            && last_used_at + IDLE_MIN <= cx.now
+    fn begin(&mut self, cx: &mut Context, id: RequestId, export_id: u64, required_index: LogIndex) {
+        if !self.has_capacity(export_id)
+            && let Some((last_used_at, idle_export_id)) = self.longest_idle()
+            && last_used_at + EVICTABLE_AFTER <= cx.now
         {
-            self.release(cx, idle);
+            self.release(cx, idle_export_id);
         }
-        if !self.has_capacity(key) || cx.lacks_state {
+        if !self.has_capacity(export_id) || cx.lacks_state {
             return cx.reject_request(id, Rejection::Busy);
         }
-        let Some(snapshot) = cx.snapshot.as_ref().map(|latest| latest.at) else {
+        let Some(snapshot) = cx.snapshot.as_ref().map(|latest_snapshot| latest_snapshot.at) else {
             return cx.reject_request(id, Rejection::Busy);
         };
-        self.sessions.insert(key, Session { snapshot, includes, waiting: Some(id), last_used_at: cx.now });
+        self.sessions.insert(
+            export_id,
+            Session { snapshot, includes: required_index, pending_request: Some(id), last_used_at: cx.now },
+        );
         let database = cx.jobs.database.clone();
-        run(cx, key, move |export| export.open(database.as_ref(), snapshot.index));
+        spawn_job(cx, export_id, move |export| export.open(database.as_ref(), snapshot.index));
     }
 
     /// Returns whether an export with this key may begin.
-    fn has_capacity(&self, key: u64) -> bool {
-        self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&key)
+    fn has_capacity(&self, export_id: u64) -> bool {
+        self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&export_id)
     }
 
     /// Answers the request for which a job has run.
     pub(in crate::node) fn handle_result(
         &mut self,
         cx: &mut Context,
-        key: u64,
+        export_id: u64,
         result: ExportResult,
         data: &[u8],
     ) {
         if result == ExportResult::Dropped {
             return;
         }
-        let Some(session) = self.sessions.get_mut(&key) else { return };
-        let Some(id) = session.waiting.take() else { return };
+        let Some(session) = self.sessions.get_mut(&export_id) else { return };
+        let Some(id) = session.pending_request.take() else { return };
         session.last_used_at = cx.now;
         match result {
-            ExportResult::Opened => match pin(cx, key, session) {
-                Some(source) => answer(cx, id, key, result, &codec::encode(&source)),
+            ExportResult::Opened => match pin(cx, export_id, session) {
+                Some(source) => send_result(cx, id, export_id, result, &codec::encode(&source)),
                 None => {
-                    self.release(cx, key);
+                    self.release(cx, export_id);
                     cx.reject_request(id, Rejection::Busy);
                 }
             },
             ExportResult::NotNow | ExportResult::Dropped => cx.reject_request(id, Rejection::Busy),
-            ExportResult::Revoked => answer(cx, id, key, ExportResult::Failed, data),
+            ExportResult::Revoked => send_result(cx, id, export_id, ExportResult::Failed, data),
             ExportResult::Fragment { .. }
             | ExportResult::Complete
             | ExportResult::Released
-            | ExportResult::Failed => answer(cx, id, key, result, data),
+            | ExportResult::Failed => send_result(cx, id, export_id, result, data),
         }
     }
 
     /// Returns the export that has been idle for the longest time, with the time of its last answer.
-    fn oldest(&self) -> Option<(Instant, u64)> {
+    fn longest_idle(&self) -> Option<(Instant, u64)> {
         self.sessions
             .iter()
-            .filter(|(_, session)| session.waiting.is_none())
-            .map(|(key, session)| (session.last_used_at, *key))
+            .filter(|(_, session)| session.pending_request.is_none())
+            .map(|(export_id, session)| (session.last_used_at, *export_id))
             .min()
     }
 
-    fn release(&mut self, cx: &mut Context, key: u64) {
-        if self.sessions.remove(&key).is_some() {
-            run(cx, key, |_| (ExportResult::Dropped, Bytes::new()));
-            cx.jobs.exports.remove(&key);
+    fn release(&mut self, cx: &mut Context, export_id: u64) {
+        if self.sessions.remove(&export_id).is_some() {
+            spawn_job(cx, export_id, |_| (ExportResult::Dropped, Bytes::new()));
+            cx.jobs.exports.remove(&export_id);
         }
     }
 }
 
 /// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
-fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
+fn pin(cx: &mut Context, export_id: u64, session: &Session) -> Option<Source> {
     let raft = cx.raft.as_ref()?;
     let snapshot = cx.snapshot.as_ref()?;
     let is_view_outdated = snapshot.at != session.snapshot || cx.lacks_state;
@@ -178,41 +183,47 @@ fn pin(cx: &mut Context, key: u64, session: &Session) -> Option<Source> {
         has_database: cx.is_on_disk,
     };
     // No job of this export is running, so the lock is free.
-    let mut export = lock(cx.jobs.exports.entry(key).or_default());
+    let mut export = lock(cx.jobs.exports.entry(export_id).or_default());
     export.pin(snapshot.state.clone(), entries);
     Some(source)
 }
 
-fn answer(cx: &mut Context, id: RequestId, key: u64, result: ExportResult, data: &[u8]) {
-    let reply = cx.node_reply(&NodeReply::Exported { key, result, data });
+fn send_result(cx: &mut Context, id: RequestId, export_id: u64, result: ExportResult, data: &[u8]) {
+    let reply = cx.node_reply(&NodeReply::Exported { key: export_id, result, data });
     cx.reply(id, reply);
 }
 
-fn run(cx: &mut Context, key: u64, work: impl FnOnce(&mut Export) -> (ExportResult, Bytes) + Send + 'static) {
-    let export = Arc::clone(cx.jobs.exports.entry(key).or_default());
-    let not_run = JobResult::Exported { key, result: ExportResult::NotNow, data: Bytes::new() };
-    cx.jobs.background.push_back(Work::on_copy(not_run, move || {
+fn spawn_job(
+    cx: &mut Context,
+    export_id: u64,
+    work: impl FnOnce(&mut Export) -> (ExportResult, Bytes) + Send + 'static,
+) {
+    let export = Arc::clone(cx.jobs.exports.entry(export_id).or_default());
+    let result_if_not_run =
+        JobResult::Exported { key: export_id, result: ExportResult::NotNow, data: Bytes::new() };
+    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, move || {
         let (result, data) = work(&mut lock(&export));
-        JobResult::Exported { key, result, data }
+        JobResult::Exported { key: export_id, result, data }
     }));
 }
 
 impl Part for Exports {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.oldest().map(|(last_used_at, _)| last_used_at + IDLE_MAX)
+        self.longest_idle().map(|(last_used_at, _)| last_used_at + IDLE_TIMEOUT)
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        while let Some((last_used_at, key)) = self.oldest()
-            && last_used_at + IDLE_MAX <= cx.now
+        while let Some((last_used_at, export_id)) = self.longest_idle()
+            && last_used_at + IDLE_TIMEOUT <= cx.now
         {
-            self.release(cx, key);
+            self.release(cx, export_id);
         }
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let waiting = self.sessions.values_mut().filter_map(|session| session.waiting.take());
-        for id in waiting {
+        let pending_requests =
+            self.sessions.values_mut().filter_map(|session| session.pending_request.take());
+        for id in pending_requests {
             cx.reject_request(id, Rejection::Halted);
         }
     }

@@ -32,9 +32,9 @@ use crate::raft;
 /// Shortest time between two audits.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Bytes of state for each second between two audits. They then take about 1 % of a processor.
-const BYTES_PER_SECOND: u64 = 512 * 1024;
+const STATE_BYTES_PER_INTERVAL_SECOND: u64 = 512 * 1024;
 /// Number of unapplied entries above which a node skips an audit.
-const BACKLOG_MAX: u64 = 4096;
+const UNAPPLIED_ENTRIES_MAX: u64 = 4096;
 
 /// The hash that a leader has put into the log.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -48,7 +48,7 @@ pub(in crate::node) struct Claim {
 /// The last audit in which this node has taken part.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Audit {
-    at: LogIndex,
+    index: LogIndex,
     is_running: bool,
     own_hash: Option<u64>,
     leader_claim: Option<Claim>,
@@ -59,17 +59,17 @@ struct Audit {
 /// The audits of this node, and the size of its state.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Audits {
-    last: Option<Audit>,
+    last_audit: Option<Audit>,
     /// Time at which the last audit was appended or applied.
     last_started_at: Option<Instant>,
     /// Whether a mark since the last audit has found the state too large to hash.
-    is_wanted: bool,
+    is_audit_needed: bool,
     /// Length of the state when it was last encoded.
     encoded_bytes: u64,
     /// Bytes of the commands since the state was last encoded.
     command_bytes: u64,
     /// Size of the state's rows on disk.
-    rows: u64,
+    row_bytes: u64,
 }
 
 /// Returns the size from which on a state is near the limit for snapshots.
@@ -80,16 +80,16 @@ fn near_limit_bytes(cx: &Context) -> u64 {
 impl Audits {
     /// Records whether the state was hashed at a mark.
     pub(in crate::node) fn on_mark(&mut self, is_hashed: bool) {
-        self.is_wanted = !is_hashed;
+        self.is_audit_needed = !is_hashed;
     }
 
-    pub(in crate::node) fn count_command(&mut self, length: usize) {
-        self.command_bytes = self.command_bytes.saturating_add(to_u64(length));
+    pub(in crate::node) fn count_command(&mut self, command_length: usize) {
+        self.command_bytes = self.command_bytes.saturating_add(to_u64(command_length));
     }
 
     /// Records the length of an encoded state, and warns if followers will soon refuse it.
-    pub(in crate::node) fn record_length(&mut self, cx: &mut Context, length: usize) {
-        let bytes = to_u64(length);
+    pub(in crate::node) fn record_length(&mut self, cx: &mut Context, encoded_length: usize) {
+        let bytes = to_u64(encoded_length);
         self.encoded_bytes = bytes;
         self.command_bytes = 0;
         if self.is_near_limit(cx) {
@@ -99,13 +99,13 @@ impl Audits {
 
     /// Records the estimated size of a database that was opened or fetched. That is no reason to read it all.
     pub(in crate::node) fn record_row_bytes(&mut self, cx: &Context, bytes: u64) {
-        self.rows = bytes;
+        self.row_bytes = bytes;
         self.last_started_at.get_or_insert(cx.now);
     }
 
     /// Returns the size of the state when it was last measured.
     pub(in crate::node) fn state_bytes(&self) -> u64 {
-        self.encoded_bytes + self.rows
+        self.encoded_bytes + self.row_bytes
     }
 
     pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
@@ -115,40 +115,40 @@ impl Audits {
     /// Records that an audit was applied. Returns whether this node takes part in it.
     pub(in crate::node) fn on_audit_applied(&mut self, cx: &Context) -> bool {
         self.last_started_at = Some(cx.now);
-        self.is_wanted = false;
-        let backlog =
+        self.is_audit_needed = false;
+        let unapplied_entries =
             cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
-        backlog <= BACKLOG_MAX && self.last.is_none_or(|last| !last.is_running)
+        unapplied_entries <= UNAPPLIED_ENTRIES_MAX && self.last_audit.is_none_or(|audit| !audit.is_running)
     }
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
     pub(in crate::node) fn begin(
         &mut self,
         cx: &mut Context,
-        copy: calls::FrozenCopy,
-        rows: Option<RowHasher>,
+        frozen_copy: calls::FrozenCopy,
+        row_hasher: Option<RowHasher>,
     ) {
-        self.last = Some(Audit {
-            at: cx.applied,
+        self.last_audit = Some(Audit {
+            index: cx.applied,
             is_running: true,
             own_hash: None,
             leader_claim: None,
             is_outdated: false,
         });
         let version = cx.cluster_state.version();
-        let level = cx.metadata().feature_level();
+        let feature_level = cx.metadata().feature_level();
         let digest_state = move |row_digest: RowDigest| {
-            let (frozen, verifier) = copy?;
+            let (frozen, verifier) = frozen_copy?;
             let state = read_back::encode(|| frozen.write())?;
             let verified = read_back::verify(verifier, version, &state)?;
             Ok::<_, RestoreError>(StateDigest {
-                hash: state_hash::compute(&state, row_digest.hash, verified, level),
+                hash: state_hash::compute(&state, row_digest.hash, verified, feature_level),
                 length: state.len(),
                 row_bytes: row_digest.bytes,
             })
         };
         let work = Work::on_copy(JobResult::Audited(None), move || {
-            let row_digest = match rows {
+            let row_digest = match row_hasher {
                 Some(hash_rows) => hash_rows(),
                 None => Ok(Some(RowDigest::default())),
             };
@@ -167,27 +167,27 @@ impl Audits {
     pub(in crate::node) fn end(
         &mut self,
         cx: &mut Context,
-        measured: Option<StateDigest>,
+        state_digest: Option<StateDigest>,
     ) -> Option<LogIndex> {
-        let audit = self.last.as_mut()?;
+        let audit = self.last_audit.as_mut()?;
         if !audit.is_running {
             return None;
         }
         audit.is_running = false;
-        audit.own_hash = measured.and_then(|digest| digest.hash);
-        let at = audit.at;
-        if let Some(digest) = measured {
+        audit.own_hash = state_digest.and_then(|digest| digest.hash);
+        let audit_index = audit.index;
+        if let Some(digest) = state_digest {
             cx.database.record_success(DatabaseReader::Audit);
-            self.rows = digest.row_bytes;
+            self.row_bytes = digest.row_bytes;
             self.record_length(cx, digest.length);
         }
-        Some(at)
+        Some(audit_index)
     }
 
     /// Records the hash of a leader, if it is for the last audit.
-    pub(in crate::node) fn record_claim(&mut self, at: LogIndex, claim: Claim) {
-        if let Some(audit) = &mut self.last
-            && audit.at == at
+    pub(in crate::node) fn record_claim(&mut self, audit_index: LogIndex, claim: Claim) {
+        if let Some(audit) = &mut self.last_audit
+            && audit.index == audit_index
         {
             audit.leader_claim = Some(claim);
         }
@@ -195,36 +195,38 @@ impl Audits {
 
     /// Returns the index of the last audit and this node's hash there, unless the log has a leader's hash for that audit.
     pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
-        let audit = self.last?;
+        let audit = self.last_audit?;
         if audit.leader_claim.is_some() || audit.is_outdated {
             return None;
         }
-        Some((audit.at, audit.own_hash?))
+        Some((audit.index, audit.own_hash?))
     }
 
     /// Returns the last audit, if a leader has found another hash than this node.
     pub(in crate::node) fn mismatch(&self, cx: &Context) -> Option<(LogIndex, Claim)> {
-        let audit = self.last?;
+        let audit = self.last_audit?;
         let own_hash = audit.own_hash?;
         let claim = audit.leader_claim?;
-        state_hash::differ(own_hash, claim.hash, cx.metadata().feature_level()).then_some((audit.at, claim))
+        state_hash::states_diverge(own_hash, claim.hash, cx.metadata().feature_level())
+            .then_some((audit.index, claim))
     }
 }
 
 impl Part for Audits {
     /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < AUDITS {
+        if !self.is_audit_needed || !cx.leads() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
-        let headroom = near_limit_bytes(cx).saturating_sub(self.encoded_bytes);
+        let headroom_bytes = near_limit_bytes(cx).saturating_sub(self.encoded_bytes);
         // A minimum keeps a state just below the threshold from being audited all the time.
-        let growth_min = cx.config.limits.snapshot_state_bytes_max / 16;
-        let may_be_near = !self.is_near_limit(cx) && self.command_bytes >= headroom.max(growth_min);
-        let interval = if may_be_near {
+        let growth_bytes_min = cx.config.limits.snapshot_state_bytes_max / 16;
+        let may_be_near_limit =
+            !self.is_near_limit(cx) && self.command_bytes >= headroom_bytes.max(growth_bytes_min);
+        let interval = if may_be_near_limit {
             Duration::ZERO
         } else {
-            Duration::from_secs(self.state_bytes() / BYTES_PER_SECOND)
+            Duration::from_secs(self.state_bytes() / STATE_BYTES_PER_INTERVAL_SECOND)
         };
         Some(
             self.last_started_at
@@ -233,15 +235,15 @@ impl Part for Audits {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_some_and(|due| due <= cx.now) {
+        if self.deadline(cx).is_some_and(|due_at| due_at <= cx.now) {
             self.last_started_at = Some(cx.now);
-            self.is_wanted = false;
+            self.is_audit_needed = false;
             cx.handle_raft(raft::Input::Note(ControlEntry::Audit.seal(cx.cluster_time())));
         }
     }
 
     fn handle_restored(&mut self, _: &mut Context) {
-        if let Some(audit) = &mut self.last {
+        if let Some(audit) = &mut self.last_audit {
             audit.is_outdated = true;
         }
     }
@@ -258,13 +260,13 @@ mod tests {
     #[test]
     fn hash_of_a_state_that_a_snapshot_has_replaced_is_not_published() {
         let audit = Audit {
-            at: BIRTH.index,
+            index: BIRTH.index,
             is_running: false,
             own_hash: Some(7),
             leader_claim: None,
             is_outdated: false,
         };
-        let mut audits = Audits { last: Some(audit), ..Audits::default() };
+        let mut audits = Audits { last_audit: Some(audit), ..Audits::default() };
         assert_eq!(audits.unpublished(), Some((BIRTH.index, 7)));
         audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
         assert_eq!(audits.unpublished(), None);
@@ -272,7 +274,7 @@ mod tests {
 
     #[test]
     fn node_that_is_far_behind_skips_an_audit() {
-        for (backlog, takes_part) in [(BACKLOG_MAX, true), (BACKLOG_MAX + 1, false)] {
+        for (backlog, takes_part) in [(UNAPPLIED_ENTRIES_MAX, true), (UNAPPLIED_ENTRIES_MAX + 1, false)] {
             let mut durable = formed();
             for _ in 0..backlog {
                 let index = durable.hard_state.commit.next();

@@ -22,12 +22,14 @@ impl Fingerprint {
         feature_level: u16,
     ) -> Vec<Fingerprint> {
         let fingerprint = |after, until, hashes| Fingerprint { after, until, hashes, feature_level };
-        let first = comparison.first_answers.map(|FirstAnswers { from, until, hash }| {
+        let before_first_mark = comparison.first_answers.map(|FirstAnswers { from, until, hash }| {
             fingerprint(from, until, Hashes { answers: Some(hash), state: None })
         });
-        let marks = comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
-        let open = fingerprint(comparison.last, applied, Hashes { answers: comparison.answers, state: None });
-        first.into_iter().chain(marks).chain([open]).collect()
+        let at_marks =
+            comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
+        let since_last_mark =
+            fingerprint(comparison.last, applied, Hashes { answers: comparison.answers, state: None });
+        before_first_mark.into_iter().chain(at_marks).chain([since_last_mark]).collect()
     }
 
     pub(crate) fn has_answers(&self) -> bool {

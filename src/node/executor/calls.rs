@@ -80,7 +80,7 @@ pub(in crate::node) fn query(
     query: &[u8],
     services: QueryServices,
 ) -> QueryOutcome {
-    let run = || {
+    let run_query = || {
         if services.may_wait
             && context.seen.is_none()
             && let Some(prefix) = machine.waits_for(query)
@@ -94,7 +94,7 @@ pub(in crate::node) fn query(
         }
         QueryOutcome::Answer(machine.query_in(context, query))
     };
-    catch_panic(run).unwrap_or_else(QueryOutcome::Panicked)
+    catch_panic(run_query).unwrap_or_else(QueryOutcome::Panicked)
 }
 
 /// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
@@ -110,9 +110,9 @@ pub(in crate::node) struct HashOptions {
     /// Size up to which the state is hashed, in bytes.
     pub(in crate::node) bytes_max: usize,
     /// Whether it is encoded if the state machine says that it is small.
-    pub(in crate::node) if_small: bool,
+    pub(in crate::node) encode_if_small: bool,
     /// Whether it is encoded if the state machine does not know its size.
-    pub(in crate::node) if_unknown: bool,
+    pub(in crate::node) encode_if_size_unknown: bool,
 }
 
 /// What was found at a mark.
@@ -124,13 +124,14 @@ pub(in crate::node) struct HashOutcome {
 }
 
 pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: HashOptions) -> HashOutcome {
-    let HashOptions { version, feature_level, bytes_max, if_small, if_unknown } = hash_options;
+    let HashOptions { version, feature_level, bytes_max, encode_if_small, encode_if_size_unknown } =
+        hash_options;
     let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
 
     let should_encode = match is_large {
         Some(true) => false,
-        Some(false) => if_small,
-        None => if_unknown,
+        Some(false) => encode_if_small,
+        None => encode_if_size_unknown,
     };
     if !should_encode {
         return HashOutcome { length: None, hash: Ok(None) };
@@ -177,14 +178,15 @@ pub(in crate::node) fn restore(
     state: &[u8],
     is_initial: bool,
 ) -> Result<(), RestoreFailure> {
-    let restored = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
+    let restore_result = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
     if let Some(stored) = machine.stored() {
         stored.handle().check_failure().map_err(RestoreFailure::Panic)?;
     }
-    let is_present = || read_back::encode(|| machine.snapshot()).is_ok_and(|own| own == state);
-    match restored {
+    let equals_current_state =
+        || read_back::encode(|| machine.snapshot()).is_ok_and(|current_state| current_state == state);
+    match restore_result {
         Ok(()) => Ok(()),
-        Err(_) if is_initial && is_present() => Ok(()),
+        Err(_) if is_initial && equals_current_state() => Ok(()),
         Err(error) => Err(RestoreFailure::Error(error)),
     }
 }

@@ -36,10 +36,10 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// The initial state, from before the state machine was first lent. The error is the message of a panic.
     initial_state: Option<Result<Bytes, CallError>>,
     /// Whether the pending task has been handed out.
-    is_taken: bool,
+    is_task_handed_out: bool,
     results: Results,
     /// The task of a state machine that stays here, or `None` if it may be lent.
-    local: Option<Local>,
+    local_task: Option<LocalTask>,
     /// Whether the state has changed since its progress was last asked for.
     has_changed: bool,
     /// Whether a snapshot has replaced the state since then, so that any key may have changed.
@@ -53,7 +53,7 @@ pub(in crate::node) struct Host<T: ?Sized> {
 
 /// The task of a state machine that cannot move to another thread.
 #[derive(Default)]
-struct Local {
+struct LocalTask {
     /// The task from when its job is handed out until that runs.
     task: Option<ExecutorTask>,
     results: Results,
@@ -64,9 +64,9 @@ impl<T> Host<T> {
         Host {
             authorizer: OnceCell::new(),
             initial_state: None,
-            is_taken: false,
+            is_task_handed_out: false,
             results: Results::default(),
-            local: None,
+            local_task: None,
             has_changed: false,
             is_replaced: false,
             tap: Tap::default(),
@@ -86,11 +86,11 @@ impl Host<dyn Slot + '_> {
         self.slot.get_mut()
     }
 
-    /// Returns the work that drops the state machine, and `copies` of its state. Nothing may call it afterwards.
-    pub(in crate::node) fn release(&mut self, copies: impl Send + 'static) -> Option<Work> {
+    /// Returns the work that drops the state machine, and `state_copies` of its state. Nothing may call it afterwards.
+    pub(in crate::node) fn release(&mut self, state_copies: impl Send + 'static) -> Option<Work> {
         let results = core::mem::take(&mut self.results);
         let authorizer = self.authorizer.take();
-        self.slot.release(Box::new((copies, results, authorizer)))
+        self.slot.release(Box::new((state_copies, results, authorizer)))
     }
 
     pub(in crate::node) fn authorize(
@@ -98,13 +98,13 @@ impl Host<dyn Slot + '_> {
         permissions: &Permissions<'_>,
         payload: ClientPayload<'_>,
     ) -> Result<(), Denial> {
-        let check = || match payload {
+        let run_authorizer = || match payload {
             ClientPayload::Command(command) => self.authorizer().command(permissions, command),
             ClientPayload::Query(query) => self.authorizer().query(permissions, query),
         };
         let verdict = match self.slot.replay() {
             Some(replay) => replay.verdict(),
-            None => catch_panic(check).unwrap_or_else(|panic| {
+            None => catch_panic(run_authorizer).unwrap_or_else(|panic| {
                 Err(Denial::new(format!("the authorizer of the state machine panicked: {panic}")))
             }),
         };
@@ -128,38 +128,38 @@ impl Host<dyn Slot + '_> {
 
     /// Keeps the state machine on this thread. A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
     pub(in crate::node) fn keep_local(&mut self) {
-        self.local = Some(Local::default());
+        self.local_task = Some(LocalTask::default());
     }
 
     pub(in crate::node) fn may_lend(&self) -> bool {
-        (self.slot.allows_lending() || self.local.is_some()) && !self.is_taken
+        (self.slot.allows_lending() || self.local_task.is_some()) && !self.is_task_handed_out
     }
 
     /// Returns the work that carries out a task. Unless the state machine is local, it moves there.
     pub(in crate::node) fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let work = if let Some(local) = &mut self.local {
+        let work = if let Some(local) = &mut self.local_task {
             local.task = Some(task);
             // If the placeholder runs on another thread, there are no results, so the node makes the first call itself.
-            let done = JobResult::Executed { count: 1 };
-            Work::with_state_machine(done.clone(), |_| done)
+            let job_result = JobResult::Executed { count: 1 };
+            Work::with_state_machine(job_result.clone(), |_| job_result)
         } else {
             self.slot.lend(task)?
         };
-        self.is_taken = true;
+        self.is_task_handed_out = true;
         Some(work)
     }
 
     /// Carries out the task of a local state machine. Returns the number of its entries or read-only calls that are done.
-    pub(in crate::node) fn run_local(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<usize> {
-        let local = self.local.as_mut()?;
+    pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<usize> {
+        let local = self.local_task.as_mut()?;
         let task = local.task.take()?;
-        Some(task.run(self.slot.get_mut(), &mut local.results, continues))
+        Some(task.run(self.slot.get_mut(), &mut local.results, should_continue))
     }
 
     /// Takes the results of a task that has ended, and the state machine.
     pub(in crate::node) fn take_back(&mut self) {
-        if core::mem::take(&mut self.is_taken) {
-            self.results = match &mut self.local {
+        if core::mem::take(&mut self.is_task_handed_out) {
+            self.results = match &mut self.local_task {
                 Some(local) => core::mem::take(local).results,
                 None => self.slot.take_back(),
             };
@@ -172,7 +172,7 @@ impl Host<dyn Slot + '_> {
 
     /// Takes the copy of the state that the last task has made.
     pub(in crate::node) fn take_copy(&mut self) -> Option<calls::FrozenCopy> {
-        self.results.copy.take()
+        self.results.frozen_copy.take()
     }
 
     pub(in crate::node) fn change(
@@ -190,14 +190,15 @@ impl Host<dyn Slot + '_> {
         result
     }
 
-    /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched`.
-    pub(in crate::node) fn progress(&mut self, watched: Option<LogIndex>) -> Option<Progress> {
+    /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched_after`.
+    pub(in crate::node) fn progress(&mut self, watched_after: Option<LogIndex>) -> Option<Progress> {
         if !core::mem::take(&mut self.has_changed) {
             return None;
         }
         let is_replaced = core::mem::take(&mut self.is_replaced);
-        let watched = if is_replaced { None } else { watched };
-        let progress = self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched));
+        let watched_after = if is_replaced { None } else { watched_after };
+        let progress =
+            self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched_after));
         match &progress.deadline {
             Ok(deadline) => self.tap.deadline(*deadline),
             Err(error) => self.tap.failure(&error.message),
@@ -205,11 +206,11 @@ impl Host<dyn Slot + '_> {
         Some(progress)
     }
 
-    /// Returns the waiting queries that a change releases: those that `find` returns, except in a replay.
-    pub(in crate::node) fn released(&self, find: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
-        let numbers = self.slot.replay().map_or_else(find, Replay::released);
-        self.tap.released(&numbers);
-        numbers
+    /// Returns the waiting queries that a change releases: those that `find_released` returns, except in a replay.
+    pub(in crate::node) fn released(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
+        let query_numbers = self.slot.replay().map_or_else(find_released, Replay::released);
+        self.tap.released(&query_numbers);
+        query_numbers
     }
 
     pub(in crate::node) fn query(
@@ -239,20 +240,21 @@ impl Host<dyn Slot + '_> {
     pub(in crate::node) fn hash_state(
         &mut self,
         hash_options: HashOptions,
-        answers: &mut Option<u64>,
+        answers_hash: &mut Option<u64>,
     ) -> HashOutcome {
-        let hashed = match (self.results.hashed.take(), self.get().recorded_hashes()) {
-            (Some(hashed), _) => hashed,
+        let hash_outcome = match (self.results.hash_outcome.take(), self.get().recorded_hashes()) {
+            (Some(hash_outcome), _) => hash_outcome,
             // A replay has no state. It returns the recorded result, whatever it is asked to restore.
             (None, Some(hashes)) => {
-                *answers = hashes.answers;
+                *answers_hash = hashes.answers;
                 HashOutcome { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
             }
             (None, None) => calls::hash_state(self.get(), hash_options),
         };
-        let state = hashed.hash.clone().unwrap_or_default();
-        self.tap.hashes(Hashes { answers: *answers, state }, hashed.hash.as_ref().err());
-        hashed
+        let state_hash = hash_outcome.hash.clone().unwrap_or_default();
+        self.tap
+            .hashes(Hashes { answers: *answers_hash, state: state_hash }, hash_outcome.hash.as_ref().err());
+        hash_outcome
     }
 
     pub(in crate::node) fn freeze(&mut self) -> calls::FrozenCopy {
@@ -261,14 +263,14 @@ impl Host<dyn Slot + '_> {
 
     /// Takes the function that hashes the rows on disk, as they were at the last audit.
     pub(in crate::node) fn take_row_hasher(&mut self) -> Option<RowHasher> {
-        self.results.rows.take()
+        self.results.row_hasher.take()
     }
 
     /// Returns the first state of a new cluster.
     pub(in crate::node) fn initial_state(&self) -> Bytes {
         self.is_in_call.set(true);
         let state = match &self.initial_state {
-            Some(prepared) => prepared.clone().unwrap_or_else(|panic| panic!("{panic}")),
+            Some(prepared_state) => prepared_state.clone().unwrap_or_else(|panic| panic!("{panic}")),
             None => self.get().snapshot(),
         };
         self.is_in_call.set(false);

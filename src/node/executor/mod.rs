@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::parts::Part;
-use super::requests::replies::{Backlog, Query, Repeated};
+use super::requests::replies::{Backlog, Query, RepeatedQueries};
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
@@ -57,7 +57,7 @@ use crate::node::protocol::request::Submitted;
 /// Maximum number of read-only calls in one task.
 const READ_ONLY_CALLS_MAX: usize = 1024;
 /// Maximum number of queries that run on frozen copies at the same time, each on its own thread.
-const FROZEN_MAX: usize = 32;
+const FROZEN_QUERIES_MAX: usize = 32;
 /// Interval at which a call that has not returned is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which any call that has not returned makes the node unfit to lead.
@@ -113,9 +113,9 @@ pub(super) enum TaskKind {
 
 /// The task in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Running {
+struct RunningTask {
     kind: TaskKind,
-    since: Instant,
+    started_at: Instant,
     /// Time at which the node reports that it has not ended.
     next_report_at: Instant,
 }
@@ -123,19 +123,19 @@ struct Running {
 /// The work that the state machine is doing, and the work that waits for it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Executor {
-    running: Option<Running>,
+    running: Option<RunningTask>,
     /// Task that must see the state of the last applied entry, and so comes before all others.
     pub(super) next: Option<TaskKind>,
     read_only_calls: VecDeque<QueuedCall>,
     /// Bytes of the queries in `read_only_calls`.
     query_bytes: usize,
     /// Counts the queries in `read_only_calls` that have waited for a change before.
-    pub(super) repeated: Repeated,
+    pub(super) repeated: RepeatedQueries,
     /// Time that read-only calls have taken from commands, and that commands get before the next read-only call.
     read_time_debt: Duration,
     /// Queries that run on frozen copies, by the number of their job.
-    frozen: SortedMap<JobId, FrozenQuery>,
-    last_frozen: u64,
+    frozen_queries: SortedMap<JobId, FrozenQuery>,
+    last_frozen_job: u64,
     /// The index by which the lag is measured.
     pending_index: Option<PendingIndex>,
     /// The entries that this leader has searched for renewals, which need not wait.
@@ -151,12 +151,12 @@ impl Executor {
     }
 
     pub(super) fn begin(&mut self, now: Instant, kind: TaskKind) {
-        self.running = Some(Running { kind, since: now, next_report_at: now + REPORT_INTERVAL });
+        self.running = Some(RunningTask { kind, started_at: now, next_report_at: now + REPORT_INTERVAL });
     }
 
     /// Ends the task in progress. Returns it, with the time that it took.
     pub(super) fn end(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
-        let Running { kind, since, .. } = self.running.take()?;
+        let RunningTask { kind, started_at: since, .. } = self.running.take()?;
         let elapsed = now.saturating_since(since);
         self.read_time_debt = if matches!(kind, TaskKind::ReadOnly(_)) {
             elapsed
@@ -179,9 +179,9 @@ impl Executor {
         if has_entries && !is_turn_of_reads {
             return Some(TaskKind::Apply);
         }
-        let queued: Vec<QueuedCall> =
-            core::iter::from_fn(|| self.pop()).take(capacity.min(READ_ONLY_CALLS_MAX)).collect();
-        (!queued.is_empty()).then_some(TaskKind::ReadOnly(queued))
+        let queued_calls: Vec<QueuedCall> =
+            core::iter::from_fn(|| self.pop_call()).take(capacity.min(READ_ONLY_CALLS_MAX)).collect();
+        (!queued_calls.is_empty()).then_some(TaskKind::ReadOnly(queued_calls))
     }
 
     pub(super) fn push(&mut self, now: Instant, id: RequestId, call: ReadOnlyCall) {
@@ -190,10 +190,10 @@ impl Executor {
     }
 
     /// Takes back the read-only calls that a task has not reached.
-    pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = QueuedCall>) {
-        for queued in queued.rev() {
-            self.on_queued(&queued.call);
-            self.read_only_calls.push_front(queued);
+    pub(super) fn push_back_unanswered(&mut self, queued_calls: impl DoubleEndedIterator<Item = QueuedCall>) {
+        for queued_calls in queued_calls.rev() {
+            self.on_queued(&queued_calls.call);
+            self.read_only_calls.push_front(queued_calls);
         }
     }
 
@@ -204,13 +204,13 @@ impl Executor {
         }
     }
 
-    fn pop(&mut self) -> Option<QueuedCall> {
-        let queued = self.read_only_calls.pop_front()?;
-        if let ReadOnlyCall::Query(query) = &queued.call {
+    fn pop_call(&mut self) -> Option<QueuedCall> {
+        let queued_call = self.read_only_calls.pop_front()?;
+        if let ReadOnlyCall::Query(query) = &queued_call.call {
             self.query_bytes -= query.bytes.len();
             self.repeated.on_dequeued(query);
         }
-        Some(queued)
+        Some(queued_call)
     }
 
     /// Takes a read-only call that has not begun, because it has waited too long or because the node has halted.
@@ -219,7 +219,7 @@ impl Executor {
         if !is_halted && !has_timed_out {
             return None;
         }
-        self.pop().map(|queued| queued.id)
+        self.pop_call().map(|queued_call| queued_call.id)
     }
 
     /// Returns the number of read-only calls that wait, and the bytes of their queries.
@@ -229,27 +229,27 @@ impl Executor {
 
     /// Returns the number of further queries that may run on frozen copies now.
     pub(super) fn frozen_query_capacity(&self) -> usize {
-        FROZEN_MAX.saturating_sub(self.frozen.len())
+        FROZEN_QUERIES_MAX.saturating_sub(self.frozen_queries.len())
     }
 
     /// Returns the number for the job of the next frozen copy.
     pub(super) fn next_frozen(&mut self) -> JobId {
-        self.last_frozen += 1;
-        JobId::new(self.last_frozen)
+        self.last_frozen_job += 1;
+        JobId::new(self.last_frozen_job)
     }
 
     /// Registers a query on a frozen copy. Returns `false` if too many are running.
     pub(super) fn begin_frozen(&mut self, job: JobId, id: RequestId, applied: LogIndex) -> bool {
-        if self.frozen.len() >= FROZEN_MAX {
+        if self.frozen_queries.len() >= FROZEN_QUERIES_MAX {
             return false;
         }
-        self.frozen.insert(job, FrozenQuery { id, applied });
+        self.frozen_queries.insert(job, FrozenQuery { id, applied });
         true
     }
 
     /// Removes the query whose job has ended.
     pub(super) fn end_frozen(&mut self, job: JobId) -> Option<FrozenQuery> {
-        self.frozen.remove(&job)
+        self.frozen_queries.remove(&job)
     }
 
     /// Measures how long committed entries wait. Returns whether some do.
@@ -268,17 +268,17 @@ impl Executor {
 
     /// Returns for how long a committed entry has been waiting for the state machine.
     pub(super) fn lag(&self, cx: &Context) -> Duration {
-        self.waits_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
+        self.backlog_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
     }
 
-    fn waits_since(&self, cx: &Context) -> Option<Instant> {
+    fn backlog_since(&self, cx: &Context) -> Option<Instant> {
         let pending = self.pending_index?;
         (pending.index > cx.applied).then_some(pending.applicable_since)
     }
 
     /// Returns whether a new command would wait for long: behind other entries, or behind a call that has not returned.
     pub(super) fn is_behind(&self, cx: &Context) -> bool {
-        let is_slow = |running: &Running| running.since + cx.election_timeout() / 2 <= cx.now;
+        let is_slow = |running: &RunningTask| running.started_at + cx.election_timeout() / 2 <= cx.now;
         self.lag(cx) >= cx.election_timeout() || self.running.as_ref().is_some_and(is_slow)
     }
 
@@ -286,15 +286,15 @@ impl Executor {
     ///
     /// Slow queries follow their clients, and every node freezes its state in turn. So these count only if they may never return.
     pub(super) fn own_lag(&self, cx: &Context) -> Duration {
-        let Some(Running { kind, since, .. }) = &self.running else { return Duration::ZERO };
+        let Some(RunningTask { kind, started_at: since, .. }) = &self.running else { return Duration::ZERO };
         let duration = cx.now.saturating_since(*since);
-        let counts = matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
-        if counts { duration.max(self.lag(cx)) } else { Duration::ZERO }
+        let is_own_fault = matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
+        if is_own_fault { duration.max(self.lag(cx)) } else { Duration::ZERO }
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
     fn next_notification_at(&self, cx: &Context) -> Option<Instant> {
-        let since = self.waits_since(cx)?;
+        let since = self.backlog_since(cx)?;
         if cx.leader().is_none() || cx.leads() {
             return None;
         }
@@ -304,7 +304,7 @@ impl Executor {
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let abandon_at = self.read_only_calls.front().map(|queued| queued.queued_at + WAIT_MAX);
+        let abandon_at = self.read_only_calls.front().map(|queued_call| queued_call.queued_at + WAIT_MAX);
         let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
         [abandon_at, next_report_at, self.next_notification_at(cx)].into_iter().flatten().min()
     }
@@ -317,10 +317,10 @@ impl Part for Executor {
         {
             running.next_report_at = cx.now + REPORT_INTERVAL;
             let applied = cx.applied;
-            let duration = cx.now.saturating_since(running.since);
+            let duration = cx.now.saturating_since(running.started_at);
             cx.event(Event::StateMachineBusy { applied, duration });
         }
-        if self.next_notification_at(cx).is_some_and(|due| due <= cx.now)
+        if self.next_notification_at(cx).is_some_and(|due_at| due_at <= cx.now)
             && let Some(leader) = cx.leader()
         {
             self.next_notification_at = cx.now + cx.election_timeout() / 4;
@@ -333,7 +333,7 @@ impl Part for Executor {
         if let Some((TaskKind::ReadOnly(queued), _)) = self.end(cx.now) {
             self.push_back_unanswered(queued.into_iter());
         }
-        for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen).into_values() {
+        for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen_queries).into_values() {
             cx.reject_request(id, Rejection::Halted);
         }
     }

@@ -29,8 +29,8 @@ pub(in crate::node) trait Slot {
     /// Takes the state machine back from that work, and returns the results.
     fn take_back(&mut self) -> Results;
 
-    /// Returns the work that drops the state machine after `others`, if that is allowed.
-    fn release(&mut self, others: Box<dyn Send>) -> Option<Work>;
+    /// Returns the work that drops the state machine after `dropped_first`, if that is allowed.
+    fn release(&mut self, dropped_first: Box<dyn Send>) -> Option<Work>;
 }
 
 /// Owns a state machine, which may be lent to a job.
@@ -39,9 +39,9 @@ pub(in crate::node) struct TypedSlot<S> {
     machine: OnceCell<S>,
     return_slot: Arc<ReturnSlot<S>>,
     /// `None` until lending is allowed.
-    lend: Option<Lend<S>>,
+    lend: Option<LendFn<S>>,
     /// `None` unless a job may drop the state machine.
-    release: Option<Release<S>>,
+    release: Option<ReleaseFn<S>>,
 }
 
 impl<S> TypedSlot<S> {
@@ -51,7 +51,7 @@ impl<S> TypedSlot<S> {
 
     /// Like [`Slot::get`], with the type.
     pub(in crate::node) fn machine(&self) -> &S {
-        self.machine.get_or_init(|| self.return_slot.take_machine())
+        self.machine.get_or_init(|| self.return_slot.wait_and_take_machine())
     }
 
     /// Takes the state machine back if it is lent, which waits for the end of the job.
@@ -98,9 +98,9 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
         self.return_slot.take_results()
     }
 
-    fn release(&mut self, others: Box<dyn Send>) -> Option<Work> {
+    fn release(&mut self, dropped_first: Box<dyn Send>) -> Option<Work> {
         let release = self.release.take()?;
-        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), others))
+        Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), dropped_first))
     }
 }
 
@@ -126,7 +126,7 @@ impl<S> Default for ReturnSlot<S> {
 
 impl<S> ReturnSlot<S> {
     /// Takes the state machine, as soon as its job has returned it.
-    fn take_machine(&self) -> S {
+    fn wait_and_take_machine(&self) -> S {
         let mut returned = lock(&self.returned);
         loop {
             if let Some(machine) = returned.machine.take() {
@@ -157,7 +157,7 @@ impl<S> Drop for Loan<S> {
 }
 
 /// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
-type Lend<S> = fn(S, Arc<ReturnSlot<S>>, ExecutorTask) -> Work;
+type LendFn<S> = fn(S, Arc<ReturnSlot<S>>, ExecutorTask) -> Work;
 
 /// Returns the work that carries out a task with a state machine.
 fn lend<S: StateMachine + Send + 'static>(
@@ -166,27 +166,27 @@ fn lend<S: StateMachine + Send + 'static>(
     task: ExecutorTask,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
-    Work::with_state_machine(JobResult::Executed { count: 1 }, move |continues| {
+    Work::with_state_machine(JobResult::Executed { count: 1 }, move |should_continue| {
         // This moves the whole loan into the closure, which would otherwise capture only two of its fields.
         let mut loan = loan;
-        let count =
-            loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, continues));
-        JobResult::Executed { count }
+        let completed_count =
+            loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, should_continue));
+        JobResult::Executed { count: completed_count }
     })
 }
 
 /// The type of [`release`].
-type Release<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
+type ReleaseFn<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
 
-/// Returns the work that drops a state machine after `others`. If a job still has it, the later of the two drops it.
+/// Returns the work that drops a state machine after `dropped_first`. If a job still has it, the later of the two drops it.
 fn release<S: Send + 'static>(
     machine: Option<S>,
     return_slot: Arc<ReturnSlot<S>>,
-    others: Box<dyn Send>,
+    dropped_first: Box<dyn Send>,
 ) -> Work {
-    let done = JobResult::Executed { count: 0 };
-    Work::with_state_machine(done.clone(), move |_| {
-        drop((others, return_slot, machine));
-        done
+    let job_result = JobResult::Executed { count: 0 };
+    Work::with_state_machine(job_result.clone(), move |_| {
+        drop((dropped_first, return_slot, machine));
+        job_result
     })
 }

@@ -22,7 +22,7 @@ const CALLS_MAX: usize = 2048;
     reason = "there is one task at a time, and the largest is the most frequent"
 )]
 pub(in crate::node) enum ExecutorTask {
-    /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
+    /// Applies entries. `watched_after` is the index before them, if the keys that they change are wanted.
     Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
     /// Answers read-only calls, until the answers have `bytes_max` bytes.
     ReadOnly {
@@ -48,44 +48,45 @@ pub(in crate::node) struct Results {
     pub(super) progress: Option<Progress>,
     pub(super) query_outcomes: VecDeque<QueryOutcome>,
     pub(super) grows: VecDeque<bool>,
-    pub(super) hashed: Option<HashOutcome>,
-    pub(super) copy: Option<calls::FrozenCopy>,
-    pub(super) rows: Option<RowHasher>,
+    pub(super) hash_outcome: Option<HashOutcome>,
+    pub(super) frozen_copy: Option<calls::FrozenCopy>,
+    pub(super) row_hasher: Option<RowHasher>,
     pub(super) restored: Option<Result<ClusterState, RestoreFailure>>,
 }
 
 impl ExecutorTask {
-    /// Carries the task out. It asks `continues` before each entry or read-only call but the first.
+    /// Carries the task out. It asks `should_continue` before each entry or read-only call but the first.
     ///
     /// Returns the number of entries or read-only calls that are done, or 1 for any other task.
     pub(in crate::node) fn run(
         self,
         machine: &mut dyn StateMachine,
         results: &mut Results,
-        continues: &mut dyn FnMut() -> bool,
+        should_continue: &mut dyn FnMut() -> bool,
     ) -> usize {
         match self {
-            ExecutorTask::Apply { dry_run, entries, watched } => {
-                let count = apply(machine, dry_run, &entries, &mut results.change_results, continues);
+            ExecutorTask::Apply { dry_run, entries, watched: watched_after } => {
+                let entry_count =
+                    apply(machine, dry_run, &entries, &mut results.change_results, should_continue);
                 if results.change_results.back().is_some_and(Result::is_ok) {
-                    results.progress = Some(calls::progress(machine, watched));
+                    results.progress = Some(calls::progress(machine, watched_after));
                 }
-                return count;
+                return entry_count;
             }
             ExecutorTask::ReadOnly { read_only_calls, context, services, bytes_max } => {
-                let mut bytes = 0;
-                return each_while(&read_only_calls, continues, |call| {
-                    bytes += call_read_only(machine, call, context, services, results);
-                    bytes < bytes_max
+                let mut answer_bytes = 0;
+                return process_while(&read_only_calls, should_continue, |call| {
+                    answer_bytes += call_read_only(machine, call, context, services, results);
+                    answer_bytes < bytes_max
                 });
             }
             ExecutorTask::HashState(hash_options) => {
-                results.hashed = Some(calls::hash_state(machine, hash_options))
+                results.hash_outcome = Some(calls::hash_state(machine, hash_options))
             }
-            ExecutorTask::Freeze => results.copy = Some(calls::freeze(machine)),
+            ExecutorTask::Freeze => results.frozen_copy = Some(calls::freeze(machine)),
             ExecutorTask::Audit => {
-                results.copy = Some(calls::freeze(machine));
-                results.rows = machine.stored().map(|stored| stored.handle().row_hasher());
+                results.frozen_copy = Some(calls::freeze(machine));
+                results.row_hasher = machine.stored().map(|stored| stored.handle().row_hasher());
             }
             ExecutorTask::Restore(snapshot) => {
                 let is_initial = false;
@@ -97,21 +98,21 @@ impl ExecutorTask {
     }
 }
 
-/// Passes items to `work` until it or `continues` returns `false`. Returns their number.
-fn each_while<T>(
+/// Passes items to `process_item` until it or `should_continue` returns `false`. Returns their number.
+fn process_while<T>(
     items: &[T],
-    continues: &mut dyn FnMut() -> bool,
-    mut work: impl FnMut(&T) -> bool,
+    should_continue: &mut dyn FnMut() -> bool,
+    mut process_item: impl FnMut(&T) -> bool,
 ) -> usize {
-    let mut done = 0;
+    let mut processed_count = 0;
     for item in items {
-        done += 1;
-        let wants_more = work(item);
-        if !wants_more || done == items.len() || !continues() {
+        processed_count += 1;
+        let wants_more = process_item(item);
+        if !wants_more || processed_count == items.len() || !should_continue() {
             break;
         }
     }
-    done
+    processed_count
 }
 
 fn apply(
@@ -119,10 +120,10 @@ fn apply(
     mut dry_run: DryRun,
     entries: &[Entry],
     change_results: &mut VecDeque<Result<Bytes, CallError>>,
-    continues: &mut dyn FnMut() -> bool,
+    should_continue: &mut dyn FnMut() -> bool,
 ) -> usize {
-    each_while(entries, continues, |entry| {
-        let may_follow = dry_run.apply(entry, |context, effect| {
+    process_while(entries, should_continue, |entry| {
+        let may_apply_next = dry_run.apply(entry, |context, effect| {
             // After a failure the state is undefined, so the rest of the entry is skipped.
             if change_results.back().is_some_and(Result::is_err) {
                 return Bytes::new();
@@ -132,7 +133,7 @@ fn apply(
             result.unwrap_or_default()
         });
         let has_failed = change_results.back().is_some_and(Result::is_err);
-        may_follow && change_results.len() < CALLS_MAX && !has_failed
+        may_apply_next && change_results.len() < CALLS_MAX && !has_failed
     })
 }
 

@@ -54,7 +54,7 @@ pub(in crate::node) struct Diagnosis {
     /// Reviews since the node was last ready.
     unready_reviews: u32,
     /// Reviews for which each member has been suspended.
-    suspended: SortedMap<NodeId, u32>,
+    suspended_reviews: SortedMap<NodeId, u32>,
     problems: Vec<Problem>,
 }
 
@@ -124,7 +124,7 @@ impl Diagnosis {
 
     /// Records that a peer gossips at `address`, and does not consider this node alive.
     pub(in crate::node) fn on_gossip_invitation(&mut self, cx: &Context, from: NodeId, address: SocketAddr) {
-        if cx.links.reached_at(from).is_some() || cx.is_member(from) {
+        if cx.links.connected_address_of(from).is_some() || cx.is_member(from) {
             self.peers.entry(from).or_default().record_gossip_silence(address, cx.now);
         }
     }
@@ -133,12 +133,12 @@ impl Diagnosis {
         self.next_review_at <= cx.now
     }
 
-    /// Updates the problems, and reports the changes. Other parts have found `others`.
+    /// Updates the problems, and reports the changes. Other parts have found `other_problems`.
     pub(in crate::node) fn review(
         &mut self,
         cx: &mut Context,
-        ready: Result<(), NotReady>,
-        others: impl Iterator<Item = Problem>,
+        readiness: Result<(), NotReady>,
+        other_problems: impl Iterator<Item = Problem>,
     ) {
         self.next_review_at = cx.now.next_period(cx.election_timeout());
         if self.last_write_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
@@ -146,43 +146,46 @@ impl Diagnosis {
             self.write_times[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
-        self.unready_reviews = if ready.is_ok() { 0 } else { self.unready_reviews.saturating_add(1) };
+        self.unready_reviews = if readiness.is_ok() { 0 } else { self.unready_reviews.saturating_add(1) };
         self.observe_suspended(cx);
 
         let mut problems = Vec::new();
         problems.extend(self.disk_problem(cx));
-        problems.extend(others);
+        problems.extend(other_problems);
         problems.extend(cx.database.problems());
-        let absent = self.suspended.iter().filter(|(_, reviews)| **reviews >= PROBLEM_AFTER_REVIEWS);
-        problems.extend(absent.map(|(node, _)| Problem::Suspended { node: *node }));
+        let long_suspended =
+            self.suspended_reviews.iter().filter(|(_, reviews)| **reviews >= PROBLEM_AFTER_REVIEWS);
+        problems.extend(long_suspended.map(|(node, _)| Problem::Suspended { node: *node }));
         // A node with a hung disk may send nothing, so the silence of its peers proves nothing.
         if !cx.is_disk_stalled() {
             problems.extend(self.peers.iter().flat_map(|(node, symptoms)| symptoms.problems(cx, *node)));
             if self.unready_reviews >= UNREADY_REVIEWS
-                && let Err(reason) = ready
+                && let Err(reason) = readiness
             {
                 problems.push(Problem::NotReady(reason));
             }
         }
-        let subjects = |all: &[Problem]| -> BTreeSet<_> { all.iter().map(subject).collect() };
-        let before = subjects(&self.problems);
-        let after = subjects(&problems);
-        for ended in self.problems.drain(..).filter(|problem| !after.contains(&subject(problem))) {
-            cx.event(Event::ProblemEnded(ended));
+        let keys_of = |problems: &[Problem]| -> BTreeSet<_> { problems.iter().map(problem_key).collect() };
+        let previous_keys = keys_of(&self.problems);
+        let current_keys = keys_of(&problems);
+        for ended_problem in
+            self.problems.drain(..).filter(|problem| !current_keys.contains(&problem_key(problem)))
+        {
+            cx.event(Event::ProblemEnded(ended_problem));
         }
-        for new in problems.iter().filter(|problem| !before.contains(&subject(problem))) {
-            cx.event(Event::Problem(new.clone()));
+        for new_problem in problems.iter().filter(|problem| !previous_keys.contains(&problem_key(problem))) {
+            cx.event(Event::Problem(new_problem.clone()));
         }
         self.problems = problems;
     }
 
     /// Counts the reviews for which each member has been suspended.
     fn observe_suspended(&mut self, cx: &Context) {
-        let previous_reviews = core::mem::take(&mut self.suspended);
+        let previous_reviews = core::mem::take(&mut self.suspended_reviews);
         let Some(membership) = cx.membership() else { return };
         for node in membership.suspended().keys() {
             let reviews = previous_reviews.get(node).map_or(0, |reviews| reviews.saturating_add(1));
-            self.suspended.insert(*node, reviews);
+            self.suspended_reviews.insert(*node, reviews);
         }
     }
 
@@ -190,19 +193,19 @@ impl Diagnosis {
         if cx.is_disk_stalled() {
             return cx.write_time().map(Problem::DiskHung);
         }
-        let fastest = self.write_times.into_iter().min()?;
-        is_disk_slow(fastest, &cx.config.timing).then_some(Problem::DiskSlow(fastest))
+        let fastest_write_time = self.write_times.into_iter().min()?;
+        is_disk_slow(fastest_write_time, &cx.config.timing).then_some(Problem::DiskSlow(fastest_write_time))
     }
 
     fn observe_peers(&mut self, cx: &mut Context) {
-        let reached = cx.links.reached();
+        let connected_nodes = cx.links.reached();
         let mut peers: BTreeSet<NodeId> =
-            cx.other_members().chain(cx.links.temporary()).chain(reached.iter().copied()).collect();
+            cx.other_members().chain(cx.links.temporary()).chain(connected_nodes.iter().copied()).collect();
         peers.retain(|node| *node != cx.config.id && !cx.was_removed(*node));
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
             let symptoms = self.peers.entry(node).or_default();
-            symptoms.observe(reached.contains(&node), cx.can_send());
+            symptoms.observe(connected_nodes.contains(&node), cx.can_send());
             match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
                 // The silence of a peer that stays disconnected is no fault of gossip.
                 _ if symptoms.disconnected_reviews > 1 => symptoms.gossip_silence = None,
@@ -227,7 +230,7 @@ impl Diagnosis {
             let Some(symptoms) = self.peers.get_mut(&node) else { continue };
             let is_responsive = symptoms.connected_reviews > 0 && symptoms.silent_reviews <= QUIET_REVIEWS;
             let MissingIndex { index, reviews } = match symptoms.missing_index {
-                Some(earlier) if matched < earlier.index => earlier,
+                Some(missing_index) if matched < missing_index.index => missing_index,
                 Some(_) | None => MissingIndex { index: raft.indexes().commit, reviews: 0 },
             };
             let is_lagging = is_responsive && matched < index;
@@ -238,17 +241,18 @@ impl Diagnosis {
 }
 
 /// Returns what identifies a problem while its figures change.
-fn subject(problem: &Problem) -> (&'static str, Option<NodeId>) {
+fn problem_key(problem: &Problem) -> (&'static str, Option<NodeId>) {
     (problem.kind(), problem.peer())
 }
 
 impl Symptoms {
     fn observe(&mut self, is_connected: bool, can_send: bool) {
-        let count = |reviews: u32, holds: bool| if holds { reviews.saturating_add(1) } else { 0 };
-        self.silent_reviews = count(self.silent_reviews, !self.is_heard);
+        let extend_streak =
+            |reviews: u32, is_present: bool| if is_present { reviews.saturating_add(1) } else { 0 };
+        self.silent_reviews = extend_streak(self.silent_reviews, !self.is_heard);
         self.is_heard = false;
-        self.connected_reviews = count(self.connected_reviews, is_connected && can_send);
-        self.disconnected_reviews = count(self.disconnected_reviews, !is_connected);
+        self.connected_reviews = extend_streak(self.connected_reviews, is_connected && can_send);
+        self.disconnected_reviews = extend_streak(self.disconnected_reviews, !is_connected);
         if is_connected || self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
             self.one_way_reviews = 0;
         } else if self.silent_reviews == 0 {
@@ -262,7 +266,7 @@ impl Symptoms {
     }
 
     fn problems(&self, cx: &Context, node: NodeId) -> impl Iterator<Item = Problem> {
-        [self.connection_problem(cx, node), self.gossip_problem(cx, node), self.lag(cx, node)]
+        [self.connection_problem(cx, node), self.gossip_problem(cx, node), self.lag_problem(cx, node)]
             .into_iter()
             .flatten()
     }
@@ -289,14 +293,14 @@ impl Symptoms {
         (is_responsive && has_timed_out()).then_some(Problem::GossipBlocked { node, address })
     }
 
-    fn lag(&self, cx: &Context, node: NodeId) -> Option<Problem> {
+    fn lag_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
         if self.missing_index?.reviews < PROBLEM_AFTER_REVIEWS {
             return None;
         }
         let raft = cx.raft.as_ref()?;
         let matched = raft.progress().into_iter().find(|progress| progress.node == node)?.matched;
-        let entries = raft.indexes().commit.value().saturating_sub(matched.value());
-        Some(Problem::FollowerBehind { node, entries })
+        let missing_entries = raft.indexes().commit.value().saturating_sub(matched.value());
+        Some(Problem::FollowerBehind { node, entries: missing_entries })
     }
 }
 

@@ -45,25 +45,29 @@ impl Core<'_> {
             waits_for: self.state.binary_versions.members_without_next_rules(&self.cx),
             difference: self.state.comparison.difference.clone(),
             applied: self.cx.applied,
-            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
+            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |snapshot| snapshot.at.index),
             address_conflicts: self.cx.cluster_state.directory().conflicts(),
         }
     }
 
     pub(in crate::node) fn status(&self) -> Status {
-        let refused = self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
-        let refusal =
-            self.cx.formation.refusal().cloned().or_else(|| self.state.other_clusters.two_clusters(&self.cx));
+        let raft_refusals = self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
+        let refusal = self
+            .cx
+            .formation
+            .refusal()
+            .cloned()
+            .or_else(|| self.state.other_clusters.split_brain_refusal(&self.cx));
         Status {
             node: self.cx.config.id,
             address: self.cx.config.address.clone(),
             boot: self.cx.boot,
             formation: self.cx.formation.standing().clone(),
-            refusal: refusal.or_else(|| self.state.binary_versions.other_machine(&self.cx)),
+            refusal: refusal.or_else(|| self.state.binary_versions.other_machine_refusal(&self.cx)),
             raft: self.cx.raft.as_ref().map(raft_status),
             peers: self.cx.peer_status(),
             gossip: gossip_status(&self.cx),
-            stats: Stats { refused, ..self.cx.stats.clone() },
+            stats: Stats { refused: raft_refusals, ..self.cx.stats.clone() },
             halted: self.halted.clone(),
         }
     }
@@ -84,10 +88,10 @@ impl Core<'_> {
         if leaving.since.is_none() {
             return false;
         }
-        let has_answered = proposals.in_flight() == 0 && forwards.waiting() == 0;
+        let has_answered_all = proposals.in_flight() == 0 && forwards.waiting() == 0;
         let has_left_groups = has_left_partitions(cx) && has_left_gossip(cx);
         let must_hand_over = || cx.leads() && tracker.successor(cx, None).is_some();
-        has_answered && has_left_groups && self.state.lease_timer.is_durable(cx) && !must_hand_over()
+        has_answered_all && has_left_groups && self.state.lease_timer.is_durable(cx) && !must_hand_over()
     }
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.

@@ -43,13 +43,13 @@ impl Leaving {
         proposals: &Proposals,
         tracker: &MemberTracker,
     ) {
-        let Some(since) = self.since else { return };
-        if !has_left_partitions(cx) && cx.now < since + PARTITIONS_TIMEOUT {
+        let Some(leaving_since) = self.since else { return };
+        if !has_left_partitions(cx) && cx.now < leaving_since + PARTITIONS_TIMEOUT {
             return;
         }
-        let closed = *self.closed_at.get_or_insert(cx.now);
-        let has_answered = proposals.in_flight() == 0 || cx.now >= closed + COMMANDS_TIMEOUT;
-        if has_answered
+        let closed_at = *self.closed_at.get_or_insert(cx.now);
+        let is_done_with_commands = proposals.in_flight() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
+        if is_done_with_commands
             && cx.leads()
             && let Some(successor) = tracker.successor(cx, None)
         {
@@ -61,11 +61,11 @@ impl Leaving {
 impl Part for Leaving {
     /// Returns when the next timeout ends.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let timeout = match self.closed_at {
-            Some(closed) => closed + COMMANDS_TIMEOUT,
+        let expires_at = match self.closed_at {
+            Some(closed_at) => closed_at + COMMANDS_TIMEOUT,
             None => self.since? + PARTITIONS_TIMEOUT,
         };
-        (timeout > cx.now).then_some(timeout)
+        (expires_at > cx.now).then_some(expires_at)
     }
 
     /// The next step depends on other parts, so the node asks for it after each input and timeout.

@@ -43,15 +43,15 @@ const TEMPORARY_PEERS_MAX: usize = 32;
 /// All links of one node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) struct Links {
-    hints: Hints,
+    seed_dialing: SeedDialing,
     by_address: SortedMap<PeerName, Link>,
     /// Links that are up, and at which another lineage has answered.
-    foreign: BTreeSet<PeerName>,
+    foreign_addresses: BTreeSet<PeerName>,
     /// IDs to which several links lead.
-    ambiguous: BTreeSet<NodeId>,
+    ambiguous_nodes: BTreeSet<NodeId>,
     temporary_peers: SortedMap<NodeId, TemporaryPeer>,
     /// Links that lead to the wrong node, each with the time at which it is dialled again.
-    misdirected: SortedMap<PeerName, Instant>,
+    redial_times: SortedMap<PeerName, Instant>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -69,7 +69,7 @@ struct TemporaryPeer {
 
 /// Whether the configured peers are dialled.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
-enum Hints {
+enum SeedDialing {
     Needed,
     /// They stay for a while, so that a node which starts finds a second cluster there.
     Until(Instant),
@@ -78,27 +78,27 @@ enum Hints {
 
 impl Links {
     /// Creates the links to the configured addresses, which the driver dials by itself.
-    pub(in crate::node) fn start(hints: &BTreeSet<PeerName>) -> Links {
+    pub(in crate::node) fn start(seeds: &BTreeSet<PeerName>) -> Links {
         Links {
-            hints: Hints::Needed,
-            by_address: hints.iter().map(|name| (name.clone(), not_yet_connected())).collect(),
-            foreign: BTreeSet::new(),
-            ambiguous: BTreeSet::new(),
+            seed_dialing: SeedDialing::Needed,
+            by_address: seeds.iter().map(|name| (name.clone(), not_yet_connected())).collect(),
+            foreign_addresses: BTreeSet::new(),
+            ambiguous_nodes: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
-            misdirected: SortedMap::new(),
+            redial_times: SortedMap::new(),
         }
     }
 
     /// Returns the address at which `node` answered last.
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
-        let answered =
+        let answering_addresses =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(name, _)| name);
         // Prefer a link within this cluster, and then one that is up.
-        answered.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
+        answering_addresses.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
     }
 
     /// Returns the address at which `node` is connected.
-    pub(in crate::node) fn reached_at(&self, node: NodeId) -> Option<&PeerName> {
+    pub(in crate::node) fn connected_address_of(&self, node: NodeId) -> Option<&PeerName> {
         self.reaching(node).next()
     }
 
@@ -121,16 +121,20 @@ impl Links {
     }
 
     pub(in crate::node) fn is_ambiguous(&self, node: NodeId) -> bool {
-        self.ambiguous.contains(&node)
+        self.ambiguous_nodes.contains(&node)
     }
 
     pub(in crate::node) fn is_foreign(&self, name: &PeerName) -> bool {
-        self.foreign.contains(name)
+        self.foreign_addresses.contains(name)
     }
 
     /// Records whether the node at a link has answered with another lineage. Returns whether that is a change.
     pub(in crate::node) fn set_foreign(&mut self, name: &PeerName, is_foreign: bool) -> bool {
-        if is_foreign { self.foreign.insert(name.clone()) } else { self.foreign.remove(name) }
+        if is_foreign {
+            self.foreign_addresses.insert(name.clone())
+        } else {
+            self.foreign_addresses.remove(name)
+        }
     }
 
     /// Checks that `node` was connected, and is not any more.
@@ -201,42 +205,46 @@ impl Links {
     }
 
     pub(in crate::node) fn dials_hints(&self) -> bool {
-        self.hints != Hints::Unused
+        self.seed_dialing != SeedDialing::Unused
     }
 
     pub(in crate::node) fn set_hints_needed(&mut self, is_needed: bool, now: Instant) {
         if is_needed {
-            self.hints = Hints::Needed;
-        } else if self.hints == Hints::Needed {
-            self.hints = Hints::Until(now + TEMPORARY_PEER_TIMEOUT);
+            self.seed_dialing = SeedDialing::Needed;
+        } else if self.seed_dialing == SeedDialing::Needed {
+            self.seed_dialing = SeedDialing::Until(now + TEMPORARY_PEER_TIMEOUT);
         }
     }
 
     /// Returns the time at which the next link expires, or is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        let hints = if let Hints::Until(until) = &self.hints { Some(until) } else { None };
-        let temporary = self.temporary_peers.values().map(|peer| &peer.expires_at);
-        temporary.chain(hints).chain(self.misdirected.values()).min().copied()
+        let seeds_expire_at =
+            if let SeedDialing::Until(until) = &self.seed_dialing { Some(until) } else { None };
+        let peer_expiries = self.temporary_peers.values().map(|peer| &peer.expires_at);
+        peer_expiries.chain(seeds_expire_at).chain(self.redial_times.values()).min().copied()
     }
 
     /// Sets the links that lead to the wrong node.
     pub(in crate::node) fn set_misdirected(&mut self, names: BTreeSet<PeerName>, now: Instant) {
-        self.misdirected.retain(|name, _| names.contains(name));
+        self.redial_times.retain(|name, _| names.contains(name));
         for name in names {
-            self.misdirected.entry(name).or_insert(now + REDIAL_INTERVAL);
+            self.redial_times.entry(name).or_insert(now + REDIAL_INTERVAL);
         }
     }
 
     /// Dials the misdirected links that are due again, which resolves their names again. Returns whether there were any.
     pub(in crate::node) fn redial(&mut self, now: Instant, outputs: &mut VecDeque<Output>) -> bool {
-        let due: Vec<PeerName> =
-            self.misdirected.extract_if(.., |_, at| *at <= now).map(|(name, _)| name).collect();
-        for name in &due {
+        let due_addresses: Vec<PeerName> = self
+            .redial_times
+            .extract_if(.., |_, redial_at| *redial_at <= now)
+            .map(|(name, _)| name)
+            .collect();
+        for name in &due_addresses {
             self.by_address.insert(name.clone(), not_yet_connected());
-            self.foreign.remove(name);
+            self.foreign_addresses.remove(name);
             outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
         }
-        !due.is_empty()
+        !due_addresses.is_empty()
     }
 
     /// Updates the state of a link. Returns whether the link exists.
@@ -246,33 +254,37 @@ impl Links {
             link.node = Some(*node);
         }
         link.state = state;
-        self.foreign.remove(name);
-        self.find_ambiguous();
+        self.foreign_addresses.remove(name);
+        self.update_ambiguous_nodes();
         true
     }
 
     /// Dials the wanted addresses, and closes all other links.
-    pub(in crate::node) fn update(&mut self, wanted: BTreeSet<PeerName>, outputs: &mut VecDeque<Output>) {
-        let unwanted: Vec<PeerName> =
-            self.by_address.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
-        for name in unwanted {
+    pub(in crate::node) fn update(
+        &mut self,
+        wanted_addresses: BTreeSet<PeerName>,
+        outputs: &mut VecDeque<Output>,
+    ) {
+        let unwanted_addresses: Vec<PeerName> =
+            self.by_address.keys().filter(|name| !wanted_addresses.contains(*name)).cloned().collect();
+        for name in unwanted_addresses {
             self.by_address.remove(&name);
-            self.foreign.remove(&name);
+            self.foreign_addresses.remove(&name);
             outputs.push_back(Output::HangUp(name));
         }
-        for name in wanted {
+        for name in wanted_addresses {
             if !self.by_address.contains_key(&name) {
                 self.by_address.insert(name.clone(), not_yet_connected());
                 outputs.push_back(Output::Dial(name));
             }
         }
-        self.find_ambiguous();
+        self.update_ambiguous_nodes();
     }
 
-    fn find_ambiguous(&mut self) {
-        let mut seen = BTreeSet::new();
+    fn update_ambiguous_nodes(&mut self) {
+        let mut seen_nodes = BTreeSet::new();
         let nodes = self.connected().filter_map(|name| self.node_at(name));
-        self.ambiguous = nodes.filter(|node| !seen.insert(*node)).collect();
+        self.ambiguous_nodes = nodes.filter(|node| !seen_nodes.insert(*node)).collect();
     }
 
     /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many. Returns whether it
@@ -283,9 +295,9 @@ impl Links {
         address: &PeerName,
         now: Instant,
     ) -> bool {
-        let is_known = self.temporary_peers.contains_key(&node);
+        let is_temporary_peer = self.temporary_peers.contains_key(&node);
         let is_full = self.temporary_peers.len() >= TEMPORARY_PEERS_MAX;
-        if !is_known && (self.is_reached(node) || is_full) {
+        if !is_temporary_peer && (self.is_reached(node) || is_full) {
             return false;
         }
         self.temporary_peers.insert(
@@ -305,18 +317,18 @@ impl Links {
 
     /// Removes the temporary peers and the seeds that have expired. Returns whether there were any.
     pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
-        let peers = self.temporary_peers.len();
-        let hints = self.hints;
+        let previous_peer_count = self.temporary_peers.len();
+        let previous_seed_dialing = self.seed_dialing;
         self.temporary_peers.retain(|_, peer| peer.expires_at > now);
-        if matches!(self.hints, Hints::Until(until) if until <= now) {
-            self.hints = Hints::Unused;
+        if matches!(self.seed_dialing, SeedDialing::Until(until) if until <= now) {
+            self.seed_dialing = SeedDialing::Unused;
         }
-        self.temporary_peers.len() < peers || self.hints != hints
+        self.temporary_peers.len() < previous_peer_count || self.seed_dialing != previous_seed_dialing
     }
 
     /// Checks that `node` is connected.
     fn is_reached(&self, node: NodeId) -> bool {
-        self.reached_at(node).is_some()
+        self.connected_address_of(node).is_some()
     }
 }
 

@@ -50,17 +50,17 @@ pub(in crate::node) struct ReplicaHost {
     /// Replicas; `None` if the node does not take part in partitioning.
     pub(in crate::node) replicas: Option<LibraryBox<Replicas>>,
     /// Partitions whose record, or the record of a node that holds them, has changed.
-    changed: BTreeSet<PartitionId>,
+    changed_partitions: BTreeSet<PartitionId>,
     /// Number of changed partitions that were passed on in this turn.
     changes_in_turn: usize,
     /// Number of replicas that were processed in this turn.
     settled_in_turn: usize,
     /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
-    is_replaced: bool,
+    is_metadata_replaced: bool,
     /// Bytes to delete before the disk has space for records; `None` if it has.
     missing_free_bytes: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
-    released_at: Option<LogIndex>,
+    released_index: Option<LogIndex>,
     /// Time before which this leader does not propose an ID for the cluster again.
     next_id_proposal_at: Instant,
     readers: Readers,
@@ -70,7 +70,7 @@ pub(in crate::node) struct ReplicaHost {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Readers {
     exchanges: SortedMap<RequestId, Arc<Sender>>,
-    single: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
+    single_requests: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
 
 impl ReplicaHost {
@@ -107,17 +107,20 @@ impl ReplicaHost {
 
     /// Checks whether replicas have more work than fits into one turn.
     pub(in crate::node) fn has_more(&self) -> bool {
-        self.replicas.as_ref().is_some_and(|replicas| !self.changed.is_empty() || replicas.has_touched())
+        self.replicas
+            .as_ref()
+            .is_some_and(|replicas| !self.changed_partitions.is_empty() || replicas.has_touched())
     }
 
     /// Takes the changed partitions that are passed on in this turn.
-    fn next_changed(&mut self) -> BTreeSet<PartitionId> {
+    fn take_changed_partitions(&mut self) -> BTreeSet<PartitionId> {
         let budget = Knob::PartitionsPerStep.or(CHANGES_PER_TURN) - self.changes_in_turn;
-        let first_remaining = self.changed.iter().nth(budget).copied();
-        let remaining = first_remaining.map(|first| self.changed.split_off(&first)).unwrap_or_default();
-        let next = core::mem::replace(&mut self.changed, remaining);
-        self.changes_in_turn += next.len();
-        next
+        let first_remaining = self.changed_partitions.iter().nth(budget).copied();
+        let remaining_partitions =
+            first_remaining.map(|first| self.changed_partitions.split_off(&first)).unwrap_or_default();
+        let next_partitions = core::mem::replace(&mut self.changed_partitions, remaining_partitions);
+        self.changes_in_turn += next_partitions.len();
+        next_partitions
     }
 
     /// Records the wall clock, from which the replicas know the age of records.
@@ -128,28 +131,30 @@ impl ReplicaHost {
     }
 
     fn record_change(&mut self, cx: &Context, delta: &Delta) {
-        let own = cx.config.id;
+        let own_id = cx.config.id;
         let metadata = cx.cluster_state.metadata();
-        let changed = &mut self.changed;
-        let is_ours = |id: &PartitionId| {
-            metadata.partition(*id).is_some_and(|partition| partition.replicas.contains(&own))
+        let changed_partitions = &mut self.changed_partitions;
+        let is_assigned_here = |id: &PartitionId| {
+            metadata.partition(*id).is_some_and(|partition| partition.replicas.contains(&own_id))
         };
         match delta {
             Delta::Partition(id) => {
-                let is_here = self.replicas.as_ref().is_some_and(|replicas| replicas.has_log(*id));
-                if is_here || is_ours(id) {
-                    changed.insert(*id);
+                let has_local_log = self.replicas.as_ref().is_some_and(|replicas| replicas.has_log(*id));
+                if has_local_log || is_assigned_here(id) {
+                    changed_partitions.insert(*id);
                 }
             }
-            Delta::Node(node) if *node == own => self.is_replaced = true,
+            Delta::Node(node) if *node == own_id => self.is_metadata_replaced = true,
             Delta::Node(node) | Delta::NodeGone(node) => {
-                changed.extend(metadata.partitions_of(*node).filter(is_ours));
+                changed_partitions.extend(metadata.partitions_of(*node).filter(is_assigned_here));
             }
             Delta::Topic(topic) | Delta::TopicGone(topic) => {
-                changed.extend(self.replicas.iter().flat_map(|replicas| replicas.of_topic(*topic)));
-                let count = metadata.topic(*topic).map_or(0, |topic| topic.partitions.len());
-                let all = (0..).take(count).map(|number| PartitionId { topic: *topic, number });
-                changed.extend(all.filter(is_ours));
+                changed_partitions
+                    .extend(self.replicas.iter().flat_map(|replicas| replicas.of_topic(*topic)));
+                let partition_count = metadata.topic(*topic).map_or(0, |topic| topic.partitions.len());
+                let topic_partitions =
+                    (0..).take(partition_count).map(|number| PartitionId { topic: *topic, number });
+                changed_partitions.extend(topic_partitions.filter(is_assigned_here));
             }
             Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => {}
         }
@@ -181,7 +186,7 @@ impl ReplicaHost {
                     has_proposed |= has_leader;
                 }
                 Wanted::Reply { request, answer } => {
-                    let reader = self.readers.single.remove(&request);
+                    let reader = self.readers.single_requests.remove(&request);
                     let has_lost_access =
                         reader.is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition));
                     if has_lost_access {
@@ -202,29 +207,32 @@ impl ReplicaHost {
     /// So deleted bytes count towards the next snapshot. On a full disk, a snapshot begins as soon as enough was
     /// deleted, and the replicas accept records again after it. Returns whether a snapshot may be due.
     pub(in crate::node) fn release_deleted(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
-        let ReplicaHost { replicas: Some(replicas), missing_free_bytes, released_at, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), missing_free_bytes, released_index, .. } = self else {
             return false;
         };
-        let deleted = replicas.take_deleted();
-        cx.applied_bytes = cx.applied_bytes.saturating_add(deleted);
-        *missing_free_bytes = missing_free_bytes.map(|missing| missing.saturating_sub(deleted));
+        let deleted_bytes = replicas.take_deleted();
+        cx.applied_bytes = cx.applied_bytes.saturating_add(deleted_bytes);
+        *missing_free_bytes =
+            missing_free_bytes.map(|missing_bytes| missing_bytes.saturating_sub(deleted_bytes));
         let has_deleted_enough = *missing_free_bytes == Some(0);
         if has_deleted_enough {
-            let until = *released_at.get_or_insert(cx.applied);
+            let released_until = *released_index.get_or_insert(cx.applied);
             let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
-            if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
+            if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| released_until <= snapshot.at.index)
+            {
                 *missing_free_bytes = None;
-                *released_at = None;
+                *released_index = None;
                 replicas.set_disk_full(false);
                 return false;
             }
         }
-        deleted > 0 || self.waits_for_snapshot()
+        deleted_bytes > 0 || self.waits_for_snapshot()
     }
 
     pub(in crate::node) fn propagate_metadata_changes(&mut self, cx: &Context) {
         let session = own_session(cx);
-        let ReplicaHost { replicas: Some(replicas), changed, is_replaced, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), changed_partitions, is_metadata_replaced, .. } = self
+        else {
             return;
         };
         let metadata = cx.cluster_state.metadata();
@@ -233,16 +241,16 @@ impl ReplicaHost {
         if let Some(session) = session
             && replicas.session() != Some(session)
         {
-            changed.extend(replicas.begin(session, metadata));
-        } else if *is_replaced {
-            changed.extend(replicas.all(metadata));
+            changed_partitions.extend(replicas.begin(session, metadata));
+        } else if *is_metadata_replaced {
+            changed_partitions.extend(replicas.all(metadata));
         }
-        *is_replaced = false;
-        let changed = self.next_changed();
-        if !changed.is_empty()
+        *is_metadata_replaced = false;
+        let changed_partitions = self.take_changed_partitions();
+        if !changed_partitions.is_empty()
             && let Some(replicas) = &mut self.replicas
         {
-            replicas.observe(cx.now, cx.cluster_state.metadata(), &changed);
+            replicas.observe(cx.now, cx.cluster_state.metadata(), &changed_partitions);
         }
     }
 
@@ -269,7 +277,7 @@ impl ReplicaHost {
         match &mut self.replicas {
             Some(replicas) if replicas.replica(partition).is_some() => {
                 if access == TopicAccess::Read {
-                    self.readers.single.insert(id, (sender, partition));
+                    self.readers.single_requests.insert(id, (sender, partition));
                 }
                 replicas.handle_ask(now, id, (partition, epoch), request);
             }
@@ -297,11 +305,11 @@ impl ReplicaHost {
             return cx.reject_request(id, Rejection::NotFormed);
         }
         exchange.session = mailbox(cx, &sender, exchange.session);
-        let check = |addressed: &Addressed| {
+        let check_access = |addressed: &Addressed| {
             let access = TopicAccess::of_question(&addressed.question);
             check_records(cx, &sender, access, addressed.partition)
         };
-        let is_accepted = replicas.handle_exchange(cx.now, id, exchange, check);
+        let is_accepted = replicas.handle_exchange(cx.now, id, exchange, check_access);
         if is_accepted {
             self.readers.exchanges.insert(id, sender);
         } else {
@@ -346,7 +354,7 @@ impl Part for ReplicaHost {
     }
 
     fn handle_raft_started(&mut self, _: &mut Context) {
-        self.is_replaced = true;
+        self.is_metadata_replaced = true;
     }
 
     /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
@@ -374,14 +382,14 @@ impl Part for ReplicaHost {
 
     /// Records that the whole metadata was replaced.
     fn handle_restored(&mut self, _: &mut Context) {
-        self.is_replaced = true;
+        self.is_metadata_replaced = true;
     }
 
     /// Accepts records again, because space was freed outside of the node.
     fn handle_space_freed(&mut self, _: &mut Context) {
-        let ReplicaHost { replicas, missing_free_bytes, released_at, .. } = self;
+        let ReplicaHost { replicas, missing_free_bytes, released_index, .. } = self;
         *missing_free_bytes = None;
-        *released_at = None;
+        *released_index = None;
         if let Some(replicas) = replicas {
             replicas.set_disk_full(false);
         }
@@ -421,9 +429,9 @@ fn propose_alterations(
     controller_host: &ControllerHost,
     alterations: Vec<Alteration>,
 ) -> bool {
-    let own = cx.config.id;
+    let own_id = cx.config.id;
     match cx.leader() {
-        Some(leader) if leader == own => controller_host.handle_alterations(cx, own, alterations),
+        Some(leader) if leader == own_id => controller_host.handle_alterations(cx, own_id, alterations),
         Some(leader) => cx.send_to(leader, PeerMessage::Alterations(alterations)),
         None => return false,
     }
@@ -448,8 +456,8 @@ fn reply_to_partition_request(
     mut answer: Result<Answer, PartitionRequestError>,
 ) {
     if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
-        let known = cx.metadata().node(*leader).map(|record| record.address.clone());
-        *address = known.or_else(|| cx.address_of(*leader));
+        let registered_address = cx.metadata().node(*leader).map(|record| record.address.clone());
+        *address = registered_address.or_else(|| cx.address_of(*leader));
     }
     let reply = Reply::Told(answer);
     let has_records = reply.bulk() > 0;

@@ -26,12 +26,12 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Scrub {
     /// Time of the next step.
-    pub(super) due: Option<Instant>,
+    pub(super) next_step_at: Option<Instant>,
     /// Time before which no urgent step follows.
     earliest_urgent_step_at: Instant,
     /// Bytes per second. With 0, only suspected damage is looked at.
-    rate: u64,
-    bytes: u64,
+    bytes_per_second: u64,
+    scrubbed_bytes: u64,
     bytes_of_pass: u64,
     remaining_bytes: u64,
     passes: u64,
@@ -39,44 +39,47 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn start(now: Instant) -> Scrub {
-        Scrub { due: Some(now + INITIAL_DELAY), rate: SCRUB_RATE, ..Scrub::default() }
+        Scrub { next_step_at: Some(now + INITIAL_DELAY), bytes_per_second: SCRUB_RATE, ..Scrub::default() }
     }
 
     /// Changes the rate, and ends the present delay. A step that is due already still runs, because it may be urgent.
-    pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
-        self.rate = rate;
-        if rate > 0 {
-            self.due = Some(now);
-        } else if self.due.is_some_and(|due_at| now < due_at) {
-            self.due = None;
+    pub(super) fn set_rate(&mut self, now: Instant, bytes_per_second: u64) {
+        self.bytes_per_second = bytes_per_second;
+        if bytes_per_second > 0 {
+            self.next_step_at = Some(now);
+        } else if self.next_step_at.is_some_and(|due_at| now < due_at) {
+            self.next_step_at = None;
         }
     }
 
     /// Brings the next step forward, because the store suspects damage.
     pub(super) fn expedite(&mut self, now: Instant) {
-        let soon = now.max(self.earliest_urgent_step_at);
-        self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
+        let urgent_step_at = now.max(self.earliest_urgent_step_at);
+        self.next_step_at =
+            Some(self.next_step_at.map_or(urgent_step_at, |due_at| due_at.min(urgent_step_at)));
     }
 
     /// Schedules the step after one with this result. `None` means that the store has declined it.
     pub(super) fn end_step(&mut self, now: Instant, step: Option<&Scrubbed>) {
-        let mut charged = step.map_or(PASS_BYTES_MIN, |step| step.bytes);
+        let mut charged_bytes = step.map_or(PASS_BYTES_MIN, |step| step.bytes);
         if let Some(step) = step {
-            self.bytes = self.bytes.saturating_add(step.bytes);
+            self.scrubbed_bytes = self.scrubbed_bytes.saturating_add(step.bytes);
             self.bytes_of_pass = self.bytes_of_pass.saturating_add(step.bytes);
             self.remaining_bytes = step.remaining_bytes;
             if step.ends_pass {
-                charged += PASS_BYTES_MIN.saturating_sub(core::mem::take(&mut self.bytes_of_pass));
+                charged_bytes += PASS_BYTES_MIN.saturating_sub(core::mem::take(&mut self.bytes_of_pass));
                 self.passes += 1;
             }
         }
         // A read that has failed during the step has already scheduled the next one.
-        let was_expedited = self.due.is_some();
+        let was_expedited = self.next_step_at.is_some();
         let is_urgent = was_expedited || step.is_some_and(|step| step.has_suspects);
         // A rate of zero schedules no step.
-        let delay =
-            charged.saturating_mul(MICROS_PER_SECOND).checked_div(self.rate).map(Duration::from_micros);
-        self.due = delay.map(|delay| now + delay);
+        let delay = charged_bytes
+            .saturating_mul(MICROS_PER_SECOND)
+            .checked_div(self.bytes_per_second)
+            .map(Duration::from_micros);
+        self.next_step_at = delay.map(|delay| now + delay);
         self.earliest_urgent_step_at = now + URGENT_INTERVAL;
         if is_urgent {
             self.expedite(now);
@@ -85,7 +88,7 @@ impl Scrub {
 
     /// Returns the progress, without anything about repairs.
     pub(super) fn progress(&self) -> Integrity {
-        let Scrub { rate: scrub_rate, bytes: scrubbed_bytes, remaining_bytes, passes, .. } = *self;
+        let Scrub { bytes_per_second: scrub_rate, scrubbed_bytes, remaining_bytes, passes, .. } = *self;
         Integrity { scrub_rate, scrubbed_bytes, remaining_bytes, passes, ..Integrity::default() }
     }
 }
@@ -97,12 +100,15 @@ mod tests {
     #[test]
     fn pauses_follow_the_rate_except_for_suspected_damage() {
         let step = Scrubbed { bytes: 2 * SCRUB_RATE, ..Scrubbed::default() };
-        let delay = |rate, step: &Scrubbed| {
-            let mut scrub = Scrub { rate, ..Scrub::default() };
+        let delay = |bytes_per_second, step: &Scrubbed| {
+            let mut scrub = Scrub { bytes_per_second, ..Scrub::default() };
             scrub.end_step(Instant::ORIGIN, Some(step));
-            scrub.due.map(|due| due.saturating_since(Instant::ORIGIN).as_secs())
+            scrub.next_step_at.map(|due_at| due_at.saturating_since(Instant::ORIGIN).as_secs())
         };
-        assert_eq!([SCRUB_RATE, SCRUB_RATE / 4, 0].map(|rate| delay(rate, &step)), [Some(2), Some(8), None]);
+        assert_eq!(
+            [SCRUB_RATE, SCRUB_RATE / 4, 0].map(|bytes_per_second| delay(bytes_per_second, &step)),
+            [Some(2), Some(8), None]
+        );
         assert_eq!(delay(SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
         assert_eq!(delay(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
     }

@@ -28,17 +28,17 @@ const RETRY_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
-    due_at: u64,
+    next_position: u64,
     running: Option<Measurement>,
     /// The task of that measurement, until the driver takes it.
     task: Option<Upkeep>,
     /// Results of the last measurement.
     capacity: Option<Capacity>,
-    sizes: SortedMap<PartitionId, u64>,
+    log_sizes: SortedMap<PartitionId, u64>,
     /// The controller's last query, until it is answered.
     query: Option<(NodeId, DiskQuery)>,
     /// Whether that query waits for a measurement.
-    is_awaited: bool,
+    is_query_waiting: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -55,11 +55,11 @@ impl DiskSpace {
 
     /// Begins a measurement if one is due.
     pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
-        let from = replicas.written_total();
-        if self.is_measuring() || (from < self.due_at && !self.is_awaited) {
+        let start_position = replicas.written_total();
+        if self.is_measuring() || (start_position < self.next_position && !self.is_query_waiting) {
             return;
         }
-        self.running = Some(Measurement { from, is_for_query: self.is_awaited });
+        self.running = Some(Measurement { from: start_position, is_for_query: self.is_query_waiting });
         let logs = self.query.iter().flat_map(|(_, query)| query.partitions()).collect();
         self.task = Some(Upkeep::Measure { logs });
     }
@@ -70,24 +70,24 @@ impl DiskSpace {
 
     /// Handles the result of that task. Returns the limit for the replicas.
     pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
-        let Measurement { from, is_for_query } = self.running.take().unwrap_or_default();
+        let Measurement { from: start_position, is_for_query } = self.running.take().unwrap_or_default();
         if is_for_query {
-            self.is_awaited = false;
+            self.is_query_waiting = false;
         }
         self.capacity = space.and_then(|space| space.capacity);
-        self.sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
+        self.log_sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
         let Some(space) = space else {
-            self.due_at = from + RETRY_BYTES;
+            self.next_position = start_position + RETRY_BYTES;
             return None;
         };
         if space.shortage.is_some() {
             // The first records after a full disk wait for a measurement.
-            self.due_at = from;
-            return Some(from);
+            self.next_position = start_position;
+            return Some(start_position);
         }
         let bytes_until_next = space.step_bytes.min(space.writable_bytes / 2).max(1);
-        self.due_at = from.saturating_add(bytes_until_next);
-        Some(from.saturating_add(space.writable_bytes))
+        self.next_position = start_position.saturating_add(bytes_until_next);
+        Some(start_position.saturating_add(space.writable_bytes))
     }
 
     /// Handles a query of the controller. It waits for a new measurement only if the driver and the store have supplied one before.
@@ -95,7 +95,7 @@ impl DiskSpace {
         query.led.truncate(QUERIED_MAX);
         query.incoming.truncate(QUERIED_MAX);
         self.query = Some((from, query));
-        self.is_awaited = self.capacity.is_some();
+        self.is_query_waiting = self.capacity.is_some();
     }
 
     /// Returns the response to that query and its recipient, once it is complete.
@@ -105,30 +105,32 @@ impl DiskSpace {
         repair: &Repair,
         is_full: bool,
     ) -> Option<(NodeId, DiskReport)> {
-        if self.is_awaited && !is_full {
+        if self.is_query_waiting && !is_full {
             return None;
         }
-        self.is_awaited = false;
-        let (to, query) = self.query.take()?;
-        let sizes = core::mem::take(&mut self.sizes);
-        let log = |id: PartitionId| {
+        self.is_query_waiting = false;
+        let (controller, query) = self.query.take()?;
+        let log_sizes = core::mem::take(&mut self.log_sizes);
+        let log_report = |id: PartitionId| {
             // A partition whose creation this node has yet to apply is empty. No move should wait for its size.
             if !replicas.has_log(id) {
                 return Some(LogReport::default());
             }
-            let (estimate, end) = replicas.footprint(id)?;
+            let (estimated_bytes, end) = replicas.footprint(id)?;
             let is_damaged = repair.has_damage(id, replicas.replica(id)?.log().start..end);
-            Some(LogReport { bytes: sizes.get(&id).copied().unwrap_or(estimate), end, is_damaged })
+            Some(LogReport { bytes: log_sizes.get(&id).copied().unwrap_or(estimated_bytes), end, is_damaged })
         };
-        let missing =
-            query.incoming.iter().map(|(id, size)| size.saturating_sub(log(*id).map_or(0, |log| log.bytes)));
+        let missing_bytes = query
+            .incoming
+            .iter()
+            .map(|(id, size)| size.saturating_sub(log_report(*id).map_or(0, |log_report| log_report.bytes)));
         let report = DiskReport {
             sent_at: query.sent_at,
             capacity: if is_full { Some(Capacity::default()) } else { self.capacity },
-            pending_bytes: missing.fold(0, u64::saturating_add),
-            logs: query.partitions().filter_map(|id| log(id).map(|report| (id, report))).collect(),
+            pending_bytes: missing_bytes.fold(0, u64::saturating_add),
+            logs: query.partitions().filter_map(|id| log_report(id).map(|report| (id, report))).collect(),
         };
-        Some((to, report))
+        Some((controller, report))
     }
 }
 

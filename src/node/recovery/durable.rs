@@ -36,8 +36,8 @@ impl Durable {
     /// [`StartOptions::founding`](crate::node::StartOptions::founding).
     #[must_use]
     pub fn founding_record(node: NodeId) -> WriteBatch {
-        let standing = formation::VoterSet::new([node].into()).map(formation::FormationState::Pledged);
-        WriteBatch { id: WriteId::new(1), standing, ..WriteBatch::default() }
+        let formation_state = formation::VoterSet::new([node].into()).map(formation::FormationState::Pledged);
+        WriteBatch { id: WriteId::new(1), standing: formation_state, ..WriteBatch::default() }
     }
 
     /// Applies a write batch to this state, as a store must.
@@ -47,8 +47,8 @@ impl Durable {
     /// [`Output::Read`](crate::node::Output::Read).
     pub fn apply(&mut self, batch: &WriteBatch) {
         self.boot = batch.boot.unwrap_or(self.boot);
-        if let Some(standing) = &batch.standing {
-            self.standing = standing.clone();
+        if let Some(formation_state) = &batch.standing {
+            self.standing = formation_state.clone();
         }
         if let Some(snapshot) = &batch.snapshot {
             self.snapshot = Some(snapshot.clone());
@@ -58,9 +58,9 @@ impl Durable {
             self.snapshot = Some(snapshot.clone());
             self.entries.retain(|entry| entry.at.index > snapshot.at.index);
         }
-        if let Some(first) = batch.entries.first() {
-            let kept = self.entries.partition_point(|entry| entry.at.index < first.at.index);
-            self.entries.truncate(kept);
+        if let Some(first_entry) = batch.entries.first() {
+            let kept_count = self.entries.partition_point(|entry| entry.at.index < first_entry.at.index);
+            self.entries.truncate(kept_count);
             self.entries.extend(batch.entries.iter().cloned());
         }
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
@@ -101,9 +101,10 @@ impl Durable {
         let cluster_state = self.cluster_state()?;
         // An initial member that is still alone is not in the directory yet.
         let address_of = |node| {
-            let listed = cluster_state.directory().find(node).map(|listing| &listing.address);
+            let listed_address =
+                cluster_state.directory().find(node).map(|member_record| &member_record.address);
             let registered_address = || cluster_state.metadata().node(node).map(|record| &record.address);
-            listed.or_else(registered_address).cloned()
+            listed_address.or_else(registered_address).cloned()
         };
         Ok(members.members().filter_map(address_of).collect())
     }
@@ -130,12 +131,12 @@ impl Durable {
     pub fn resume(&self) -> Option<WriteBatch> {
         self.superseded()?;
         // The mark of the stop is the last entry. A batch removes it only by rewriting the entry or the snapshot before it.
-        let previous = self.entries.iter().nth_back(1).cloned();
-        let snapshot = if previous.is_none() { self.snapshot.clone() } else { None };
+        let previous_entry = self.entries.iter().nth_back(1).cloned();
+        let snapshot = if previous_entry.is_none() { self.snapshot.clone() } else { None };
         Some(WriteBatch {
             id: WriteId::new(1),
             snapshot,
-            entries: Vec::from_iter(previous),
+            entries: Vec::from_iter(previous_entry),
             ..WriteBatch::default()
         })
     }

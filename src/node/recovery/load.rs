@@ -37,11 +37,14 @@ impl Durable {
         database.begin_import();
         let mut cluster_state = restore_machine(&recovered_log.snapshot, machine)?;
         apply_all(&mut cluster_state, &recovered_log.entries, machine)?;
-        let at = recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last| last.at);
-        database.assign_import_revision(at.index, cluster_state.version()).map_err(DatabaseError::from)?;
+        let last_position =
+            recovered_log.entries.last().map_or(recovered_log.snapshot.at, |last_entry| last_entry.at);
+        database
+            .assign_import_revision(last_position.index, cluster_state.version())
+            .map_err(DatabaseError::from)?;
         let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(machine));
         let state = encode_snapshot()?;
-        Ok(Some(Snapshot { at, state, ..recovered_log.snapshot }))
+        Ok(Some(Snapshot { at: last_position, state, ..recovered_log.snapshot }))
     }
 
     /// Returns the version of the state machine that is active after the entries up to an index.
@@ -55,12 +58,13 @@ impl Durable {
 
 impl ForcedRecovery {
     /// Replaces the entries before the recovery's own by the snapshot of [`Durable::load_into`].
-    pub(crate) fn with_import(mut self, imported: &Snapshot) -> ForcedRecovery {
-        self.batch.entries.retain(|entry| entry.at.index > imported.at.index);
+    pub(crate) fn with_import(mut self, imported_snapshot: &Snapshot) -> ForcedRecovery {
+        self.batch.entries.retain(|entry| entry.at.index > imported_snapshot.at.index);
         let snapshot = self.batch.snapshot.as_mut().expect("a new plan has a snapshot");
-        snapshot.at = imported.at;
-        snapshot.state = imported.state.clone();
-        self.batch.hard_state.as_mut().expect("a new plan has a hard state").commit = imported.at.index;
+        snapshot.at = imported_snapshot.at;
+        snapshot.state = imported_snapshot.state.clone();
+        self.batch.hard_state.as_mut().expect("a new plan has a hard state").commit =
+            imported_snapshot.at.index;
         self
     }
 }

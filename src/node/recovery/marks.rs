@@ -34,7 +34,7 @@ pub(super) fn decode_all<'a, T: DeserializeOwned>(
     payloads.filter_map(|payload| codec::decode(payload).ok())
 }
 
-pub(super) fn of_resumption(index: LogIndex) -> Bytes {
+pub(super) fn encode_resumption(index: LogIndex) -> Bytes {
     [&[NO_RECORD], RESUMPTION, &index.value().to_le_bytes()].concat().into()
 }
 
@@ -46,7 +46,7 @@ pub(super) fn resumption(entries: &[Entry]) -> Option<LogIndex> {
 }
 
 /// Returns the index of the last entry that is not a mark of a forced recovery.
-pub(super) fn last_unmarked(entries: &[Entry]) -> Option<LogIndex> {
+pub(super) fn last_unmarked_index(entries: &[Entry]) -> Option<LogIndex> {
     let is_mark = |entry: &Entry| {
         [RESUMPTION, COPIES, SUCCESSION].iter().any(|prefix| payload_of(entry, prefix).is_some())
     };

@@ -118,15 +118,15 @@ impl Durable {
 
     /// Plans a forced recovery that makes `node` the only voter and removes all other members.
     ///
-    /// `wall` is the current wall-clock time. The plan uses it to skip every index and term that the lost nodes may
+    /// `wall_clock` is the current wall-clock time. The plan uses it to skip every index and term that the lost nodes may
     /// have assigned. Nothing changes until you write [`ForcedRecovery::batch`].
     ///
     /// # Errors
     ///
     /// Fails if the state is inconsistent or does not belong to a cluster member.
     #[doc(alias("force_recovery", "force_new_cluster"))]
-    pub fn survive_at(&self, node: NodeId, wall: WallSeconds) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall, (Origin::Recovery, None))
+    pub fn survive_at(&self, node: NodeId, wall_clock: WallSeconds) -> Result<ForcedRecovery, StartError> {
+        self.survive_from(node, node, wall_clock, (Origin::Recovery, None))
     }
 
     /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
@@ -140,10 +140,10 @@ impl Durable {
     pub fn survive_independently(
         &self,
         node: NodeId,
-        wall: WallSeconds,
+        wall_clock: WallSeconds,
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
-        self.survive_from(node, node, wall, (Origin::Restore, Some(random_cluster_id(seed))))
+        self.survive_from(node, node, wall_clock, (Origin::Restore, Some(random_cluster_id(seed))))
     }
 
     /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
@@ -152,7 +152,7 @@ impl Durable {
         &self,
         source: NodeId,
         node: NodeId,
-        wall: WallSeconds,
+        wall_clock: WallSeconds,
         origin_and_new_id: (Origin, Option<ClusterId>),
     ) -> Result<ForcedRecovery, StartError> {
         let (origin, new_id) = origin_and_new_id;
@@ -162,14 +162,15 @@ impl Durable {
         }
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
-        let boot = self.boot_after_loss(node, &snapshot, wall)?;
+        let boot = self.boot_after_loss(node, &snapshot, wall_clock)?;
         let mut members = snapshot.membership.clone();
         let mut final_membership = members.of_survivor(node);
-        let stop = self.superseded();
+        let superseded_by = self.superseded();
         // The mark of a stop is the last entry.
-        let log = if stop.is_some() { &self.entries[..self.entries.len() - 1] } else { &self.entries[..] };
-        let mut entries = Vec::with_capacity(log.len() + 2);
-        for Entry { at, content } in log.iter().cloned() {
+        let unmarked_log =
+            if superseded_by.is_some() { &self.entries[..self.entries.len() - 1] } else { &self.entries[..] };
+        let mut entries = Vec::with_capacity(unmarked_log.len() + 2);
+        for Entry { at, content } in unmarked_log.iter().cloned() {
             let content = match content {
                 Content::Change(change) => {
                     members = members.after(&change, at.term).unwrap_or(members);
@@ -182,18 +183,24 @@ impl Durable {
             entries.push(Entry { at, content });
         }
         snapshot.membership = final_membership;
-        let end = entries.last().map_or(snapshot.at, |entry| entry.at);
-        let after = stop.map(|stop| stop.by.generation()).unwrap_or_default();
+        let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
+        let superseding_generation =
+            superseded_by.map(|superseded_by| superseded_by.by.generation()).unwrap_or_default();
         // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
-        let leap_past = |last: u64, per_second: u64| {
-            leap(last.max(after.seconds().saturating_mul(per_second)), wall, per_second)
+        let leap_past = |last_used: u64, per_second: u64| {
+            leap(
+                last_used.max(superseding_generation.seconds().saturating_mul(per_second)),
+                wall_clock,
+                per_second,
+            )
         };
         let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
-        let resumes_at = LogIndex::new(leap_past(end.index.next().value(), INDEXES_PER_SECOND));
-        let known = members.members().chain(members.suspended().keys().copied());
-        let succession = Succession { origin, new_id, after, members: known.collect() };
-        let mut index = end.index;
-        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::of_resumption(resumes_at)] {
+        let resumes_at = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
+        let known_members = members.members().chain(members.suspended().keys().copied());
+        let succession =
+            Succession { origin, new_id, after: superseding_generation, members: known_members.collect() };
+        let mut index = last_position.index;
+        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::encode_resumption(resumes_at)] {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
@@ -208,8 +215,8 @@ impl Durable {
         Ok(ForcedRecovery {
             batch,
             members,
-            last: end.index,
-            last_term: end.term,
+            last: last_position.index,
+            last_term: last_position.term,
             commit: self.hard_state.commit,
         })
     }
@@ -221,14 +228,15 @@ impl Durable {
         &self,
         node: NodeId,
         snapshot: &Snapshot,
-        wall: WallSeconds,
+        wall_clock: WallSeconds,
     ) -> Result<Option<BootId>, RestoreError> {
         if self.boot != BootId::default() {
             return Ok(None);
         }
         let cluster_state = replay(snapshot, &self.entries)?;
-        let known = cluster_state.metadata().node(node).map_or(BootId::default(), |record| record.boot);
-        Ok(Some(BootId::new(leap(known.value(), wall, STARTS_PER_SECOND))))
+        let registered_boot =
+            cluster_state.metadata().node(node).map_or(BootId::default(), |record| record.boot);
+        Ok(Some(BootId::new(leap(registered_boot.value(), wall_clock, STARTS_PER_SECOND))))
     }
 }
 
@@ -236,10 +244,12 @@ impl ForcedRecovery {
     /// Records that the node has copies of all partitions, whichever replicas the metadata names.
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
-        let mark = self.batch.entries.pop().expect("a new plan ends with its marks");
+        let resumption_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
         let copies_mark = marks::encode(marks::COPIES, copies);
-        let at = Position { index: mark.at.index.next(), ..mark.at };
-        self.batch.entries.extend([Entry::of_command(mark.at, copies_mark), Entry { at, ..mark }]);
+        let at = Position { index: resumption_mark.at.index.next(), ..resumption_mark.at };
+        self.batch
+            .entries
+            .extend([Entry::of_command(resumption_mark.at, copies_mark), Entry { at, ..resumption_mark }]);
         self
     }
 
@@ -276,11 +286,11 @@ impl ForcedRecovery {
         let cluster_state = replay(snapshot, &self.batch.entries)?;
         for (_, topic) in cluster_state.metadata().topics() {
             for (number, partition) in (0..).zip(&topic.partitions) {
-                let name = || (topic.spec.name.clone(), number);
+                let partition_name = || (topic.spec.name.clone(), number);
                 match partition.holding(node) {
                     Holding::Complete => holdings.complete += 1,
-                    Holding::Partial => holdings.partial.push(name()),
-                    Holding::Nothing => holdings.missing.push(name()),
+                    Holding::Partial => holdings.partial.push(partition_name()),
+                    Holding::Nothing => holdings.missing.push(partition_name()),
                 }
             }
         }
@@ -300,23 +310,23 @@ pub(super) fn complete(
     rules: &Rules,
     recovered_log: Recovered,
 ) -> Result<Recovered, StartError> {
-    let own = cx.config.id;
+    let own_id = cx.config.id;
     let resumes_at = marks::resumption(&recovered_log.entries);
     // A recovery also applies entries that are not known to be committed.
     check_log_versions(rules, &recovered_log, resumes_at.is_some())?;
-    let is_alone = recovered_log.snapshot.membership.members().eq([own]);
+    let is_alone = recovered_log.snapshot.membership.members().eq([own_id]);
     if !is_alone {
         return Ok(recovered_log);
     }
-    let Some(index) = resumes_at else { return Ok(recovered_log) };
-    recovered_log.clone().check(own)?;
+    let Some(resume_index) = resumes_at else { return Ok(recovered_log) };
+    recovered_log.clone().check(own_id)?;
     let Recovered { snapshot, hard_state, entries } = recovered_log;
     let mut cluster_state = restore_machine(&snapshot, state_machine)?;
     let database = cx.jobs.database.clone();
-    let end = entries.last().map_or(snapshot.at, |last| last.at);
-    let last = marks::last_unmarked(&entries).unwrap_or(snapshot.at.index);
+    let last_position = entries.last().map_or(snapshot.at, |last| last.at);
+    let last = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
-        && let Some(gap) = database.begin_recovery(last, index).map_err(DatabaseError::from)?
+        && let Some(gap) = database.begin_recovery(last, resume_index).map_err(DatabaseError::from)?
     {
         return Err(DatabaseError::Gap(gap).into());
     }
@@ -326,9 +336,12 @@ pub(super) fn complete(
         if let Some(name) = rules.name()
             && database.version() > cluster_state.version()
         {
-            let later = RulesInForce::new(name, database.version());
-            rules.check(&later)?;
-            let entry = Entry::of_command(end, ControlEntry::InForce(later).seal(cluster_state.time()));
+            let later_rules = RulesInForce::new(name, database.version());
+            rules.check(&later_rules)?;
+            let entry = Entry::of_command(
+                last_position,
+                ControlEntry::InForce(later_rules).seal(cluster_state.time()),
+            );
             apply_all(&mut cluster_state, &[entry], state_machine)?;
         }
         // Such rows have also seen a later cluster time, which must stay monotonic.
@@ -336,7 +349,7 @@ pub(super) fn complete(
         let context = state_machine::Context {
             time: cluster_state.time().elapsed(),
             version: cluster_state.version(),
-            ..state_machine::Context::new(index, cluster_state.metadata().feature_level())
+            ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
         };
         if let Some(rows) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
             cx.event(Event::DatabaseAdopted { rows, snapshot: snapshot.at.index });
@@ -345,21 +358,22 @@ pub(super) fn complete(
     adopt_copies(&mut cluster_state, &entries);
     if let Some(succession) = marks::succession(&entries) {
         let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
-        cluster_state.begin_generation(index, own, &succession, nonce);
+        cluster_state.begin_generation(resume_index, own_id, &succession, nonce);
     }
-    let recovered = catch_panic(|| cluster_state.keep_only(index, own, &cx.config.address, state_machine));
-    recovered.map_err(|panic| apply_failure(index, cluster_state.version(), panic))?;
+    let survivor_result =
+        catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, state_machine));
+    survivor_result.map_err(|panic| apply_failure(resume_index, cluster_state.version(), panic))?;
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
     let encode_snapshot = verified_snapshot(&cluster_state, calls::freeze(state_machine));
     let state = encode_snapshot()?;
-    let at = Position { index, term: hard_state.term };
+    let at = Position { index: resume_index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
-    let hard_state = HardState { commit: index, ..hard_state };
-    let restarted = Recovered { snapshot, hard_state, entries: Vec::new() };
-    cx.gate.begin_after_recovery(&restarted);
-    Ok(restarted)
+    let hard_state = HardState { commit: resume_index, ..hard_state };
+    let restarted_log = Recovered { snapshot, hard_state, entries: Vec::new() };
+    cx.gate.begin_after_recovery(&restarted_log);
+    Ok(restarted_log)
 }
 
 /// Restores a snapshot into the state machine, and returns the cluster state in it.
@@ -392,9 +406,13 @@ fn apply_failure(index: LogIndex, version: u16, error: CallError) -> StateMachin
 }
 
 /// Returns a number that the cluster has not assigned before: see the [module](self).
-fn leap(last: u64, wall: WallSeconds, per_second: u64) -> u64 {
-    let by_clock = u64::from(wall.0).saturating_mul(per_second);
-    if by_clock > last { by_clock } else { last.saturating_add(per_second * LEAP_SECONDS_MIN) }
+fn leap(last_used: u64, wall_clock: WallSeconds, per_second: u64) -> u64 {
+    let clock_based_value = u64::from(wall_clock.0).saturating_mul(per_second);
+    if clock_based_value > last_used {
+        clock_based_value
+    } else {
+        last_used.saturating_add(per_second * LEAP_SECONDS_MIN)
+    }
 }
 
 #[cfg(test)]

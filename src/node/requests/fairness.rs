@@ -32,29 +32,33 @@ pub(in crate::node) struct Fairness {
 /// The times of the first and the last rejection of a proposal.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Rejections {
-    first: Instant,
-    last: Instant,
+    first_at: Instant,
+    last_at: Instant,
 }
 
 impl Fairness {
-    /// Returns whether a proposal may take one of the `free` slots.
-    pub(in crate::node) fn admit(&mut self, now: Instant, free: usize, proposal: &Proposal) -> bool {
-        if free > 1 && self.waiting.is_empty() {
+    /// Returns whether a proposal may take one of the `free_slots` slots.
+    pub(in crate::node) fn admit(&mut self, now: Instant, free_slots: usize, proposal: &Proposal) -> bool {
+        if free_slots > 1 && self.waiting.is_empty() {
             return true;
         }
-        self.waiting.retain(|_, rejections| now < rejections.last + RETRY_INTERVAL_MAX);
+        self.waiting.retain(|_, rejections| now < rejections.last_at + RETRY_INTERVAL_MAX);
         let key = retry_key(proposal);
-        let starving =
-            self.waiting.iter().filter(|(_, rejections)| rejections.first + STARVES_AFTER <= rejections.last);
-        let next = starving.min_by_key(|(_, rejections)| rejections.first).map(|(key, _)| *key);
-        let may_take_last_slot = next.is_none_or(|next| next == key);
-        if free > 1 || (free == 1 && may_take_last_slot) {
+        let starving_proposals = self
+            .waiting
+            .iter()
+            .filter(|(_, rejections)| rejections.first_at + STARVES_AFTER <= rejections.last_at);
+        let longest_starving_key =
+            starving_proposals.min_by_key(|(_, rejections)| rejections.first_at).map(|(key, _)| *key);
+        let may_take_last_slot =
+            longest_starving_key.is_none_or(|longest_starving_key| longest_starving_key == key);
+        if free_slots > 1 || (free_slots == 1 && may_take_last_slot) {
             self.waiting.remove(&key);
             return true;
         }
         if self.waiting.len() < WAITING_MAX || self.waiting.contains_key(&key) {
-            let rejections = self.waiting.entry(key).or_insert(Rejections { first: now, last: now });
-            rejections.last = now;
+            let rejections = self.waiting.entry(key).or_insert(Rejections { first_at: now, last_at: now });
+            rejections.last_at = now;
         }
         false
     }
@@ -75,10 +79,10 @@ fn retry_key(proposal: &Proposal) -> u64 {
 mod tests {
     use super::*;
 
-    fn admit(fairness: &mut Fairness, millis: u64, free: usize, command: &'static str) -> bool {
+    fn admit(fairness: &mut Fairness, millis: u64, free_slots: usize, command: &'static str) -> bool {
         fairness.admit(
             Instant::ORIGIN + Duration::from_millis(millis),
-            free,
+            free_slots,
             &Proposal::Command(command.into()),
         )
     }

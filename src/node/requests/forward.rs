@@ -36,15 +36,15 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Proposals that this node has forwarded, and those that other nodes have forwarded to it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Forwards {
-    last_call: u64,
+    last_call_number: u64,
     /// Forwarded proposals by call number.
-    sent: SortedMap<u64, PendingForward>,
+    pending_forwards: SortedMap<u64, PendingForward>,
     /// Proposals to forward with the next drain, to the leader and in the term of `destination`.
     batch: Vec<(CallId, Submitted)>,
     destination: Option<(NodeId, Term)>,
     /// Term in which the calls in `received` arrived.
     received_term: Term,
-    received: SortedMap<StoreId, ReceivedCalls>,
+    received_calls: SortedMap<StoreId, ReceivedCalls>,
 }
 
 /// A forwarded proposal that waits for the leader's reply.
@@ -75,10 +75,10 @@ impl Forwards {
     pub(in crate::node) fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
         if self.received_term != term {
             self.received_term = term;
-            self.received = SortedMap::new();
+            self.received_calls = SortedMap::new();
         }
         let store = StoreId { node: from, boot_prefix: call.boot.value() >> u32::BITS };
-        let ReceivedCalls { boot, numbers } = self.received.entry(store).or_default();
+        let ReceivedCalls { boot, numbers } = self.received_calls.entry(store).or_default();
         if *boot > call.boot {
             return false;
         }
@@ -87,7 +87,8 @@ impl Forwards {
             *numbers = BTreeSet::new();
         }
         let is_full = numbers.len() >= RECEIVED_MAX;
-        let is_forgotten = is_full && numbers.first().is_some_and(|first| call.number < *first);
+        let is_forgotten =
+            is_full && numbers.first().is_some_and(|oldest_number| call.number < *oldest_number);
         if is_forgotten {
             return false;
         }
@@ -103,7 +104,7 @@ impl Forwards {
 
     /// Returns the number of requests that wait for a leader's answer.
     pub(in crate::node) fn waiting(&self) -> usize {
-        self.sent.len()
+        self.pending_forwards.len()
     }
 
     /// Queues a proposal to be forwarded to the leader.
@@ -116,11 +117,11 @@ impl Forwards {
     ) {
         let SoftState { term, .. } = cx.soft_state().expect("only Raft knows a leader");
         cx.stats.forwarded += 1;
-        self.last_call += 1;
-        let number = self.last_call;
+        self.last_call_number += 1;
+        let call_number = self.last_call_number;
         let expires_at = cx.now + cx.election_timeout() * TIMEOUT_FACTOR;
-        self.sent.insert(number, PendingForward { id, leader, expires_at });
-        let call = cx.call_id(number);
+        self.pending_forwards.insert(call_number, PendingForward { id, leader, expires_at });
+        let call = cx.call_id(call_number);
         if self.destination.is_some_and(|destination| destination != (leader, term)) {
             self.send(cx);
         }
@@ -139,20 +140,22 @@ impl Forwards {
             return;
         }
         let mut proposals = Vec::new();
-        let mut bytes = 0;
+        let mut message_bytes = 0;
         for (call, mut submitted) in batch {
-            let length = submitted.proposal.length();
-            if bytes + length > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX) && !proposals.is_empty() {
+            let proposal_bytes = submitted.proposal.length();
+            if message_bytes + proposal_bytes > Knob::CommandBatchBytes.or(BATCH_BYTES_MAX)
+                && !proposals.is_empty()
+            {
                 cx.send_to(
                     leader,
                     PeerMessage::Forwards { term, proposals: core::mem::take(&mut proposals) },
                 );
-                bytes = 0;
+                message_bytes = 0;
             }
             if !cx.has_access_control() {
                 submitted.sender = None;
             }
-            bytes += length;
+            message_bytes += proposal_bytes;
             proposals.push((call, submitted));
         }
         cx.send_to(leader, PeerMessage::Forwards { term, proposals });
@@ -170,11 +173,13 @@ impl Forwards {
         if !is_of_this_process {
             return;
         }
-        let Some(&PendingForward { id, leader, .. }) = self.sent.get(&call.number) else { return };
+        let Some(&PendingForward { id, leader, .. }) = self.pending_forwards.get(&call.number) else {
+            return;
+        };
         if leader != from {
             return;
         }
-        self.sent.remove(&call.number);
+        self.pending_forwards.remove(&call.number);
         let reply = match reply {
             reply @ (Reply::Done { .. }
             | Reply::Opened { .. }
@@ -200,13 +205,14 @@ impl Forwards {
 impl Part for Forwards {
     /// Returns the time at which the next request expires. Requests are sent in the order of their deadlines.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.sent.first_key_value().map(|(_, pending)| pending.expires_at)
+        self.pending_forwards.first_key_value().map(|(_, pending)| pending.expires_at)
     }
 
     /// Answers forwarded proposals that have timed out: their outcome is unknown.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        while self.deadline(cx).is_some_and(|until| until <= cx.now) {
-            let (_, PendingForward { id, .. }) = self.sent.pop_first().expect("a request has this deadline");
+        while self.deadline(cx).is_some_and(|expires_at| expires_at <= cx.now) {
+            let (_, PendingForward { id, .. }) =
+                self.pending_forwards.pop_first().expect("a request has this deadline");
             reply_unknown(cx, id);
         }
     }
@@ -215,17 +221,18 @@ impl Part for Forwards {
     fn handle_leader_lost(&mut self, cx: &mut Context) {
         self.batch.clear();
         self.destination = None;
-        for PendingForward { id, .. } in core::mem::take(&mut self.sent).into_values() {
+        for PendingForward { id, .. } in core::mem::take(&mut self.pending_forwards).into_values() {
             reply_unknown(cx, id);
         }
     }
 
     /// Answers proposals that were forwarded to `node`, because a message to it was lost: their outcome is unknown.
     fn handle_unreachable(&mut self, cx: &mut Context, node: NodeId) {
-        let all = core::mem::take(&mut self.sent).into_iter();
-        let (lost, remaining) = all.partition(|(_, pending)| pending.leader == node);
-        self.sent = remaining;
-        for PendingForward { id, .. } in lost.into_values() {
+        let pending_forwards = core::mem::take(&mut self.pending_forwards).into_iter();
+        let (lost_forwards, remaining_forwards) =
+            pending_forwards.partition(|(_, pending)| pending.leader == node);
+        self.pending_forwards = remaining_forwards;
+        for PendingForward { id, .. } in lost_forwards.into_values() {
             reply_unknown(cx, id);
         }
     }

@@ -31,16 +31,16 @@ pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
     if !cx.is_on_disk {
         return false;
     }
-    let Some(members) = cx.membership() else { return false };
+    let Some(membership) = cx.membership() else { return false };
     if cx.database.resources.is_full {
         return true;
     }
     let is_full =
         |node: &NodeId| *node != cx.config.id && cx.fitness_of(*node).obstacle == Some(Unfitness::DiskFull);
     let has_space = |node: &NodeId| !is_full(node) && !cx.is_fetching(*node) && !cx.links.has_lost(*node);
-    if !members.voters().iter().any(is_full) {
+    if !membership.voters().iter().any(is_full) {
         return false;
     }
-    let members_with_space = members.members().filter(has_space).collect();
-    !members.is_quorum(&members_with_space)
+    let members_with_space = membership.members().filter(has_space).collect();
+    !membership.is_quorum(&members_with_space)
 }

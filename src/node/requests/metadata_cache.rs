@@ -33,7 +33,7 @@ pub(in crate::node) struct MetadataCache {
 struct EncodeJob {
     id: JobId,
     /// Index of the last change in the encoded metadata.
-    changed: LogIndex,
+    last_change_index: LogIndex,
     applied: LogIndex,
     /// Requests that get this encoding as their answer.
     readers: Vec<RequestId>,
@@ -49,11 +49,11 @@ impl MetadataCache {
         watchers: &MetadataWatchers,
         id: RequestId,
     ) -> Option<Bytes> {
-        let changed = watchers.last_change_index();
-        if let Some((at, state)) = &self.encoded
-            && *at == changed
+        let last_change_index = watchers.last_change_index();
+        if let Some((encoded_index, encoded_metadata)) = &self.encoded
+            && *encoded_index == last_change_index
         {
-            return Some(state.clone());
+            return Some(encoded_metadata.clone());
         }
         if cx.driver.runs_jobs
             && cx.metadata().partitions() > Knob::PartitionsPerStep.or(INLINE_PARTITIONS_MAX)
@@ -61,9 +61,9 @@ impl MetadataCache {
             self.readers.push(id);
             return None;
         }
-        let state = cx.cluster_state.metadata_snapshot();
-        self.encoded = Some((changed, state.clone()));
-        Some(state)
+        let encoded_metadata = cx.cluster_state.metadata_snapshot();
+        self.encoded = Some((last_change_index, encoded_metadata.clone()));
+        Some(encoded_metadata)
     }
 
     /// Returns a background job that encodes the metadata, if a request waits for it and no other job is running.
@@ -73,8 +73,12 @@ impl MetadataCache {
         }
         let id = JobId::at(cx.now);
         let readers = core::mem::take(&mut self.readers);
-        self.running_job =
-            Some(EncodeJob { id, changed: watchers.last_change_index(), applied: cx.applied, readers });
+        self.running_job = Some(EncodeJob {
+            id,
+            last_change_index: watchers.last_change_index(),
+            applied: cx.applied,
+            readers,
+        });
         Some(Work::Metadata(id, Box::new(cx.metadata().share())))
     }
 
@@ -89,16 +93,16 @@ impl MetadataCache {
         let Some(mut running_job) = self.running_job.take_if(|running_job| running_job.id == id) else {
             return;
         };
-        let state = if let Some(state) = encoded {
-            state
+        let encoded_metadata = if let Some(encoded_metadata) = encoded {
+            encoded_metadata
         } else {
-            running_job.changed = watchers.last_change_index();
+            running_job.last_change_index = watchers.last_change_index();
             running_job.applied = cx.applied;
             cx.cluster_state.metadata_snapshot()
         };
-        self.encoded = Some((running_job.changed, state.clone()));
+        self.encoded = Some((running_job.last_change_index, encoded_metadata.clone()));
         for reader in running_job.readers {
-            let reply = Reply::Metadata { applied: running_job.applied, state: state.clone() };
+            let reply = Reply::Metadata { applied: running_job.applied, state: encoded_metadata.clone() };
             cx.replies.push(reader, ReadRequest::Answered(Box::new(reply)));
         }
         // Later requests get the same encoding, if nothing has changed since.

@@ -30,15 +30,15 @@ impl Submitted {
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
         // The topic may be in the log already, with a name that the client may not touch.
         let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
-        let checked = match topic_of(command) {
+        let check_result = match topic_of(command) {
             Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
                 Err(Refusal::TopicUnknown(topic))
             }
             Some(_) | None => cx.metadata().judge(command),
         };
-        match checked {
+        match check_result {
             Ok(()) => Ok(None),
-            Err(refusal) => Err(cx.reject_metadata_change(refusal, is_ahead(cx, command))),
+            Err(refusal) => Err(cx.reject_metadata_change(refusal, is_ahead_of_metadata(cx, command))),
         }
     }
 
@@ -68,7 +68,7 @@ impl Submitted {
             }
             // The authorizer would read the command as an earlier version than the one that applies it.
             (Proposal::Once { command, .. } | Proposal::Command(command), Some(_))
-                if !command.is_empty() && cx.applied < cx.access.activation =>
+                if !command.is_empty() && cx.applied < cx.access.last_activation_index =>
             {
                 return Err(Rejection::Busy);
             }
@@ -118,7 +118,7 @@ fn topic_of(command: &Command) -> Option<TopicId> {
 }
 
 /// Returns whether a command names a topic, a partition or an epoch that the metadata may not have reached.
-fn is_ahead(cx: &Context, command: &Command) -> bool {
+fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
     let (Command::StartReassignment { partition, epoch, .. }
     | Command::CancelReassignment { partition, epoch }) = command
     else {
@@ -150,8 +150,8 @@ pub(in crate::node) fn check_query(
     check_sender(cx, sender, Rank::Client)?;
     // While a change is pending, the query must pass both the logged and the applied policy.
     let has_pending_changes = !cx.access.pending.is_empty();
-    let applied = has_pending_changes.then(|| cx.cluster_state.policy());
-    for policy in [&cx.access.policy].into_iter().chain(applied) {
+    let applied_policy = has_pending_changes.then(|| cx.cluster_state.policy());
+    for policy in [&cx.access.policy].into_iter().chain(applied_policy) {
         policy.check_revocations(sender)?;
         if let Some(permissions) = permissions_of(cx, policy, sender) {
             authorize(&permissions, query)?;
@@ -203,8 +203,8 @@ pub(in crate::node) fn check_records(
         TopicAccess::Produce => (Access::Write, Resource::Produce),
         TopicAccess::Manage => (Access::Write, Resource::Topic),
     };
-    let allowed = permissions.require_name(access, resource, &topic.spec.name);
-    allowed.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
+    let permission = permissions.require_name(access, resource, &topic.spec.name);
+    permission.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
 }
 
 /// Returns whether a sender may get the records for which it has waited.

@@ -26,7 +26,7 @@ use crate::raft::{self, Decline, Position};
 /// Maximum number of command bytes in one proposal, unless a single command is larger.
 const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 /// Number of longest election timeouts for which a leader that has transferred its leadership waits for its entries.
-const SUCCESSOR_FACTOR: u32 = 2;
+const SUCCESSOR_WAIT_FACTOR: u32 = 2;
 
 /// Proposals in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -35,18 +35,18 @@ pub(in crate::node) struct Proposals {
     pub(in crate::node) fairness: Fairness,
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index.
-    appended: SortedMap<LogIndex, Appended>,
+    appended: SortedMap<LogIndex, AppendedProposal>,
     /// Time until which this former leader waits for its successor to commit them.
     successor_deadline: Option<Instant>,
     /// Whether the databases were full at the last step.
-    was_full: bool,
-    last_forwarded: u64,
+    were_databases_full: bool,
+    last_forwarded_number: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
     forwarded: SortedMap<RequestId, (NodeId, CallId)>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Appended {
+struct AppendedProposal {
     /// Term in which the proposal was appended.
     term: Term,
     id: RequestId,
@@ -55,8 +55,8 @@ struct Appended {
 impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
-        self.last_forwarded += 1;
-        let id = compat::ids::forwarded(self.last_forwarded);
+        self.last_forwarded_number += 1;
+        let id = compat::ids::forwarded(self.last_forwarded_number);
         self.forwarded.insert(id, (from, call));
         id
     }
@@ -67,7 +67,7 @@ impl Proposals {
 
     /// Returns whether a caller waits for an entry up to this index.
     pub(in crate::node) fn has_appended_until(&self, index: LogIndex) -> bool {
-        self.appended.first_key_value().is_some_and(|(first, _)| *first <= index)
+        self.appended.first_key_value().is_some_and(|(first_index, _)| *first_index <= index)
     }
 
     /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
@@ -83,20 +83,22 @@ impl Proposals {
     pub(in crate::node) fn release_held(
         &mut self,
         cx: &mut Context,
-        timers: u32,
+        timers_in_flight: u32,
         is_behind: bool,
         is_leaving: bool,
     ) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         // The commands that wait when the disks become full have not been checked. Their clients retry.
         let is_full = full_disk::databases_reject_growth(cx);
-        let has_filled = is_full && !self.was_full;
-        self.was_full = is_full;
-        self.reject_held(cx, &rejection, is_leaving || has_filled);
+        let has_just_filled = is_full && !self.were_databases_full;
+        self.were_databases_full = is_full;
+        self.reject_held(cx, &rejection, is_leaving || has_just_filled);
         // The limit may have fallen since a command was admitted.
-        let limit = if is_full { cx.command_limit() } else { None };
-        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers) {
-            if limit.is_some_and(|limit| to_u64(submitted.proposal.length()) > limit) {
+        let command_bytes_max = if is_full { cx.command_limit() } else { None };
+        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx, timers_in_flight) {
+            if command_bytes_max
+                .is_some_and(|command_bytes_max| to_u64(submitted.proposal.length()) > command_bytes_max)
+            {
                 let reply = cx.reject(Rejection::DiskFull);
                 self.answer(cx, id, reply);
             } else {
@@ -106,8 +108,8 @@ impl Proposals {
     }
 
     /// Rejects the throttled commands that have waited too long, or all of them.
-    fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, is_final: bool) {
-        while let Some(id) = self.throttle.take_abandoned(cx.now, is_final) {
+    fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, rejects_all: bool) {
+        while let Some(id) = self.throttle.take_abandoned(cx.now, rejects_all) {
             let reply = cx.reject(rejection.clone());
             self.answer(cx, id, reply);
         }
@@ -130,7 +132,7 @@ impl Proposals {
 
     /// Answers the callers of the entries after an index: their outcome is unknown.
     fn abandon_after(&mut self, cx: &mut Context, index: LogIndex) {
-        for Appended { id, .. } in self.appended.split_off(&index.next()).into_values() {
+        for AppendedProposal { id, .. } in self.appended.split_off(&index.next()).into_values() {
             let reply = cx.unknown_outcome();
             self.answer(cx, id, reply);
         }
@@ -145,12 +147,12 @@ impl Proposals {
             return;
         }
         let in_flight = self.appended.len();
-        let Some((queued, length)) = self.queued.take_due(cx.now, in_flight) else { return };
+        let Some((queued, queued_bytes)) = self.queued.take_due(cx.now, in_flight) else { return };
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
-        let mut buffer = BytesMut::with_capacity(length.min(2 * PROPOSAL_BYTES_MAX));
+        let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * PROPOSAL_BYTES_MAX));
         let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         for (id, submitted) in queued {
             let command = match submitted.check(cx, authorize) {
                 Ok(caller_info) => submitted.proposal.seal_into(&mut buffer, time, caller_info.as_ref()),
@@ -159,11 +161,13 @@ impl Proposals {
                     continue;
                 }
             };
-            if bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX) && !batch.is_empty() {
+            if batch_bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX)
+                && !batch.is_empty()
+            {
                 cx.handle_raft(raft::Input::Propose(core::mem::take(&mut batch)));
-                bytes = 0;
+                batch_bytes = 0;
             }
-            bytes += command.len();
+            batch_bytes += command.len();
             batch.push(raft::Proposal { id, command });
         }
         if !batch.is_empty() {
@@ -171,12 +175,19 @@ impl Proposals {
         }
     }
 
-    pub(in crate::node) fn on_appended(&mut self, cx: &mut Context, first: Position, ids: Vec<RequestId>) {
-        let mut index = first.index;
+    pub(in crate::node) fn on_appended(
+        &mut self,
+        cx: &mut Context,
+        first_position: Position,
+        ids: Vec<RequestId>,
+    ) {
+        let mut index = first_position.index;
         for id in ids {
-            if let Some(replaced) = self.appended.insert(index, Appended { term: first.term, id }) {
+            if let Some(replaced_proposal) =
+                self.appended.insert(index, AppendedProposal { term: first_position.term, id })
+            {
                 let reply = cx.unknown_outcome();
-                self.answer(cx, replaced.id, reply);
+                self.answer(cx, replaced_proposal.id, reply);
             }
             cx.stats.appended += 1;
             index = index.next();
@@ -202,11 +213,11 @@ impl Proposals {
         at: Position,
         applied: Option<Applied>,
     ) {
-        let Some(Appended { term, id }) = self.appended.remove(&at.index) else { return };
+        let Some(AppendedProposal { term, id }) = self.appended.remove(&at.index) else { return };
         let reply = match applied {
             Some(applied) if term == at.term => {
                 let reply = reply_to(cx, applied);
-                cx.replies.within_budget(reply).unwrap_or_else(|| cx.unknown_outcome())
+                cx.replies.charge_to_turn(reply).unwrap_or_else(|| cx.unknown_outcome())
             }
             // Another leader's entry has replaced this proposal.
             Some(_) | None => cx.unknown_outcome(),
@@ -228,8 +239,8 @@ impl Proposals {
 
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let queued = self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due));
-        queued.into_iter().chain(self.throttle.deadline(cx)).chain(self.successor_deadline).min()
+        let queue_deadline = self.queued.deadline().map(|due_at| holds_proposals_until(cx).unwrap_or(due_at));
+        queue_deadline.into_iter().chain(self.throttle.deadline(cx)).chain(self.successor_deadline).min()
     }
 
     /// The drain after the timeout proposes the commands that are due.
@@ -254,9 +265,9 @@ impl Part for Proposals {
 
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
-        let last = self.appended.last_key_value();
-        if last.is_some_and(|(_, appended)| cx.transfer_term == Some(appended.term)) {
-            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_FACTOR);
+        let last_appended = self.appended.last_key_value();
+        if last_appended.is_some_and(|(_, appended)| cx.transfer_term == Some(appended.term)) {
+            self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_WAIT_FACTOR);
         } else {
             self.abandon_uncertain(cx);
         }

@@ -34,7 +34,7 @@ use crate::node::{Limits, Reply};
 /// Maximum number of bytes of answers to commands in one turn.
 pub(in crate::node) const APPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of status requests that wait.
-const STATUS_MAX: usize = 256;
+const STATUS_REQUESTS_MAX: usize = 256;
 
 /// A query of the state machine.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -113,11 +113,11 @@ pub(in crate::node) struct Backlog {
 
 /// The queries in a queue that have waited for a change before.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct Repeated {
+pub(in crate::node) struct RepeatedQueries {
     pub(in crate::node) backlog: Backlog,
 }
 
-impl Repeated {
+impl RepeatedQueries {
     pub(in crate::node) fn on_queued(&mut self, query: &Query) {
         if query.seen.is_some() {
             self.backlog.requests += 1;
@@ -141,11 +141,11 @@ pub(in crate::node) struct Replies {
     queued: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `queued`.
     queued_bytes: usize,
-    pub(in crate::node) repeated: Repeated,
+    pub(in crate::node) repeated: RepeatedQueries,
     /// Bytes of answers in this turn, without those to commands.
     pub(in crate::node) reply_bytes: usize,
     /// Bytes of answers to commands in this turn.
-    applied_bytes: usize,
+    command_answer_bytes: usize,
 }
 
 impl Replies {
@@ -157,7 +157,7 @@ impl Replies {
     /// Begins a turn: the limits on bytes start again from zero.
     pub(in crate::node) fn begin_turn(&mut self) {
         self.reply_bytes = 0;
-        self.applied_bytes = 0;
+        self.command_answer_bytes = 0;
     }
 
     /// Queues a request that can be answered.
@@ -173,11 +173,11 @@ impl Replies {
     }
 
     /// Returns the answer to a command, or `None` if this turn has reached its limit.
-    pub(in crate::node) fn within_budget(&mut self, reply: Reply) -> Option<Reply> {
-        if reply.bulk() > 0 && self.applied_bytes >= APPLIED_BYTES_MAX {
+    pub(in crate::node) fn charge_to_turn(&mut self, reply: Reply) -> Option<Reply> {
+        if reply.bulk() > 0 && self.command_answer_bytes >= APPLIED_BYTES_MAX {
             return None;
         }
-        self.applied_bytes += reply.bulk();
+        self.command_answer_bytes += reply.bulk();
         Some(reply)
     }
 
@@ -194,7 +194,7 @@ impl Replies {
         limits: &Limits,
     ) -> bool {
         if matches!(request, ReadRequest::Status) {
-            return self.status_requests.len() < STATUS_MAX;
+            return self.status_requests.len() < STATUS_REQUESTS_MAX;
         }
         pending.requests < limits.reads_max && pending.bytes + request.length() <= limits.reads_bytes_max
     }

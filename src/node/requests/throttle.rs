@@ -40,9 +40,9 @@ const COUNT_SCALE: u32 = 16;
 /// The commands that wait until the window opens.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
-    held: VecDeque<HeldCommand>,
+    held_commands: VecDeque<HeldCommand>,
     /// Commands that were let through, and are not answered yet, with the disk space that each may take.
-    released: SortedMap<RequestId, u64>,
+    released_costs: SortedMap<RequestId, u64>,
     /// Sum of that disk space.
     released_cost: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
@@ -55,14 +55,14 @@ pub(in crate::node) struct Throttle {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct HeldCommand {
-    since: Instant,
+    held_since: Instant,
     id: RequestId,
     submitted: Submitted,
 }
 
 impl Throttle {
     pub(in crate::node) fn len(&self) -> usize {
-        self.held.len()
+        self.held_commands.len()
     }
 
     /// Returns the average time of a command.
@@ -72,43 +72,43 @@ impl Throttle {
 
     /// Checks that another command would not have to wait too long.
     pub(in crate::node) fn has_capacity(&self) -> bool {
-        self.cost().saturating_mul(saturating_u32(self.held.len())) < WAIT_MAX
+        self.cost().saturating_mul(saturating_u32(self.held_commands.len())) < WAIT_MAX
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
-        self.held.push_back(HeldCommand { since: now, id, submitted });
+        self.held_commands.push_back(HeldCommand { held_since: now, id, submitted });
     }
 
     /// Adapts the window after the state machine has applied some commands.
-    pub(in crate::node) fn on_applied(&mut self, cx: &Context, commands: u64, elapsed: Duration) {
-        let Ok(count) = u32::try_from(commands * u64::from(COUNT_SCALE)) else { return };
-        if count == 0 {
+    pub(in crate::node) fn on_applied(&mut self, cx: &Context, command_count: u64, elapsed: Duration) {
+        let Ok(scaled_count) = u32::try_from(command_count * u64::from(COUNT_SCALE)) else { return };
+        if scaled_count == 0 {
             return;
         }
         self.recent_time = self.recent_time - self.recent_time / 4 + elapsed;
-        self.recent_count = self.recent_count - self.recent_count / 4 + count;
+        self.recent_count = self.recent_count - self.recent_count / 4 + scaled_count;
         // A full window must take no longer than this to apply.
-        let target = cx.config.timing.election_timeout.start / 2;
-        let window_max =
-            usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
+        let window_duration_max = cx.config.timing.election_timeout.start / 2;
+        let window_max = usize::try_from(window_duration_max.as_nanos() / self.cost().as_nanos().max(1))
+            .unwrap_or(usize::MAX);
         let window = self.window.unwrap_or(FIRST_WINDOW);
-        let wanted = (self.released.len() + self.held.len()).saturating_mul(2);
-        let grown_window = wanted.clamp(window, window.saturating_mul(2));
+        let wanted_window = (self.released_costs.len() + self.held_commands.len()).saturating_mul(2);
+        let grown_window = wanted_window.clamp(window, window.saturating_mul(2));
         self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
     }
 
-    /// Takes the next command, if it fits into the window beside the `timers` in flight.
-    pub(super) fn release(&mut self, cx: &Context, timers: u32) -> Option<(RequestId, Submitted)> {
-        if self.held.is_empty() || self.released.len() >= self.window.unwrap_or(FIRST_WINDOW) {
+    /// Takes the next command, if it fits into the window beside the `timer_count` in flight.
+    pub(super) fn release(&mut self, cx: &Context, timer_count: u32) -> Option<(RequestId, Submitted)> {
+        if self.held_commands.is_empty() || self.released_costs.len() >= self.window.unwrap_or(FIRST_WINDOW) {
             return None;
         }
-        if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timers) {
+        if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timer_count) {
             return None;
         }
-        let HeldCommand { id, submitted, .. } = self.held.pop_front()?;
+        let HeldCommand { id, submitted, .. } = self.held_commands.pop_front()?;
         let cost = cx.database.cost(submitted.proposal.length());
         self.released_cost += cost;
-        if let Some(replaced_cost) = self.released.insert(id, cost) {
+        if let Some(replaced_cost) = self.released_costs.insert(id, cost) {
             self.released_cost -= replaced_cost;
         }
         Some((id, submitted))
@@ -117,45 +117,46 @@ impl Throttle {
     /// Returns whether a timer that has been due since this time may enter the log: after the commands that waited then, and
     /// only while a majority keeps up.
     pub(in crate::node) fn may_fire_timer(&self, cx: &Context, due_since: Instant) -> bool {
-        self.held.front().is_none_or(|command| command.since > due_since) && majority_keeps_up(cx)
+        self.held_commands.front().is_none_or(|command| command.held_since > due_since)
+            && majority_keeps_up(cx)
     }
 
     /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
-    pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timers: u32) -> bool {
+    pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
         // A timer takes as much space as a command without bytes.
         let timer_cost = cx.database.cost(0);
-        cx.database.admits_after(self.released_cost + u64::from(timers) * timer_cost)
+        cx.database.admits_after(self.released_cost + u64::from(timer_count) * timer_cost)
     }
 
-    /// Takes a command that has waited too long, or any command if `is_final`.
-    pub(super) fn take_abandoned(&mut self, now: Instant, is_final: bool) -> Option<RequestId> {
-        self.held
-            .pop_front_if(|command| is_final || command.since + WAIT_MAX <= now)
+    /// Takes a command that has waited too long, or any command if `takes_any`.
+    pub(super) fn take_abandoned(&mut self, now: Instant, takes_any: bool) -> Option<RequestId> {
+        self.held_commands
+            .pop_front_if(|command| takes_any || command.held_since + WAIT_MAX <= now)
             .map(|command| command.id)
     }
 
     pub(super) fn on_answered(&mut self, id: RequestId) {
-        if let Some(cost) = self.released.remove(&id) {
+        if let Some(cost) = self.released_costs.remove(&id) {
             self.released_cost -= cost;
         }
     }
 
     /// Returns the time at which a command is rejected, or a report expires.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let oldest_expiry = self.held.front().map(|command| command.since + WAIT_MAX);
+        let oldest_expiry = self.held_commands.front().map(|command| command.held_since + WAIT_MAX);
         oldest_expiry.into_iter().chain(cx.reports.next_throttling_expiry()).min()
     }
 }
 
 /// Checks that a majority keeps up, so that the next leader need not be behind.
 fn majority_keeps_up(cx: &Context) -> bool {
-    let Some(members) = cx.membership() else { return true };
+    let Some(membership) = cx.membership() else { return true };
     // Without a database, only a voter that has reported it can be behind.
     if !cx.is_on_disk && cx.reports.next_throttling_expiry().is_none() {
         return true;
     }
-    let voters = members.voters();
-    let behind =
+    let voters = membership.voters();
+    let lagging_voters =
         voters.iter().filter(|node| cx.reports.is_throttling(**node, cx.now) || cx.is_fetching(**node));
-    behind.count() * 2 < voters.len()
+    lagging_voters.count() * 2 < voters.len()
 }

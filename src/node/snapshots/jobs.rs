@@ -20,9 +20,9 @@ use crate::node::backup::data::Export;
 use crate::node::context::work::Work;
 
 /// Bytes that are hashed in one unit of effort.
-const HASHED_PER_UNIT: usize = 500;
+const HASHED_BYTES_PER_UNIT: usize = 500;
 /// Bytes that are decoded in one unit of effort.
-const DECODED_PER_UNIT: usize = 20;
+const DECODED_BYTES_PER_UNIT: usize = 20;
 
 /// The state of the cluster, and that of the state machine.
 pub(in crate::node) type Restored = (ClusterState, Decoded);
@@ -134,7 +134,7 @@ impl Jobs {
     /// Returns the checksum of the latest snapshot, which has this state.
     pub(in crate::node) fn checksum(&mut self, state: &[u8]) -> u64 {
         *self.checksum.get_or_insert_with(|| {
-            effort::spend(to_u64(state.len() / HASHED_PER_UNIT));
+            effort::spend(to_u64(state.len() / HASHED_BYTES_PER_UNIT));
             xxh3_64(state)
         })
     }
@@ -142,11 +142,11 @@ impl Jobs {
 
 /// Joins the parts of a state, if it has this checksum. Each part is freed as soon as it is copied.
 pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
-    let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
+    let mut state_buffer = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
     for part in parts {
-        whole.extend_from_slice(&part);
+        state_buffer.extend_from_slice(&part);
     }
-    (xxh3_64(&whole) == checksum).then(|| whole.freeze())
+    (xxh3_64(&state_buffer) == checksum).then(|| state_buffer.freeze())
 }
 
 /// Decodes a snapshot. If that fails, the node tries it again, and reports the reason.
@@ -162,5 +162,5 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
 
 /// Counts the effort to decode a state in a step of the node.
 pub(in crate::node) fn count_decoding_effort(state: &[u8]) {
-    effort::spend(to_u64(state.len() / DECODED_PER_UNIT));
+    effort::spend(to_u64(state.len() / DECODED_BYTES_PER_UNIT));
 }

@@ -47,7 +47,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
-const ENTRY_OVERHEAD: u64 = 128;
+const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
 /// Snapshot in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -87,7 +87,7 @@ pub(super) struct Snapshots {
     /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
     is_store_full: bool,
     /// Last entry that the log still has from when the disk became full. An earlier snapshot says nothing about the space for the state.
-    full_at: LogIndex,
+    full_log_index: LogIndex,
     /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
     /// The space of the log at that time, until the disk is no longer full.
@@ -99,12 +99,12 @@ pub(super) struct Snapshots {
     /// Time between the last two attempts.
     backoff: Duration,
     /// The last snapshot of a leader that this node could not use.
-    refused: Option<Refused>,
+    refused_snapshot: Option<RefusedSnapshot>,
 }
 
 /// A snapshot that could not be used. The next one is likely to fail, too, and costs as much.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Refused {
+struct RefusedSnapshot {
     index: LogIndex,
     reason: NotReady,
     /// Time before which the node accepts no snapshot.
@@ -118,23 +118,32 @@ struct Refused {
 /// and every write would wait for busy disks and processors. With different ones, a majority is free to go on. The
 /// reversed bits of consecutive IDs are spread evenly.
 fn first_limit(limit: u64, node: NodeId) -> u64 {
-    let skipped = (u128::from(limit) * u128::from(node.value().reverse_bits())) >> u64::BITS;
-    limit - u64::try_from(skipped).unwrap_or_default()
+    let reduction = (u128::from(limit) * u128::from(node.value().reverse_bits())) >> u64::BITS;
+    limit - u64::try_from(reduction).unwrap_or_default()
 }
 
 impl Snapshots {
     /// Begins with what an earlier process found. On a full disk, the space of deleted data is to be released at once.
-    pub(super) fn start(room: Room, entries: &[Entry]) -> Snapshots {
-        let was_log_full = room.missing.is_some();
-        let is_store_full = was_log_full || room.lacks_snapshot;
-        let full_at = entries.last().map_or(LogIndex::default(), |last| last.at.index);
-        Snapshots { is_wanted: is_store_full, is_store_full, full_at, was_log_full, ..Snapshots::default() }
+    pub(super) fn start(free_space: Room, entries: &[Entry]) -> Snapshots {
+        let was_log_full = free_space.missing.is_some();
+        let is_store_full = was_log_full || free_space.lacks_snapshot;
+        let full_log_index = entries.last().map_or(LogIndex::default(), |last| last.at.index);
+        Snapshots {
+            is_wanted: is_store_full,
+            is_store_full,
+            full_log_index,
+            was_log_full,
+            ..Snapshots::default()
+        }
     }
 
     /// Rations the space of the log, if the disk is full.
     pub(super) fn with_free_log_bytes(self, bytes: Option<u64>) -> Snapshots {
-        let space_budget =
-            if self.is_store_full { bytes.map(|left| SpaceBudget { left, used: 0 }) } else { None };
+        let space_budget = if self.is_store_full {
+            bytes.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 })
+        } else {
+            None
+        };
         Snapshots { space_budget, ..self }
     }
 
@@ -143,8 +152,8 @@ impl Snapshots {
         self.is_wanted = true;
         self.is_store_full = true;
         self.was_log_full = true;
-        self.full_at = cx.last_index();
-        self.space_budget = space_for_entries.map(|left| SpaceBudget { left, used: 0 });
+        self.full_log_index = cx.last_index();
+        self.space_budget = space_for_entries.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 });
     }
 
     /// Records a write of Raft, which may replace entries that were in the log at the start.
@@ -153,7 +162,7 @@ impl Snapshots {
             persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
         let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
         if let Some(last_kept_index) = snapshot_index.or(before_first_entry) {
-            self.full_at = self.full_at.min(last_kept_index);
+            self.full_log_index = self.full_log_index.min(last_kept_index);
         }
     }
 
@@ -165,9 +174,9 @@ impl Snapshots {
     /// Counts a command at this index against that space, unless it was in the log at the start.
     pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
         if let Some(space_budget) = &mut self.space_budget
-            && index > self.full_at
+            && index > self.full_log_index
         {
-            space_budget.take(to_u64(length) + ENTRY_OVERHEAD);
+            space_budget.take(to_u64(length) + ENTRY_OVERHEAD_BYTES);
         }
     }
 
@@ -194,21 +203,21 @@ impl Snapshots {
     /// Records that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
         if self.is_store_full {
-            self.retry_at = self.retry_at.map(|until| until.min(now + BACKOFF.min));
+            self.retry_at = self.retry_at.map(|retry_at| retry_at.min(now + BACKOFF.min));
         }
     }
 
     /// Records that the state at this index could not be read back, and reports it unless that is known.
-    pub(super) fn record_unreadable(&mut self, cx: &mut Context, at: LogIndex, reason: String) {
+    pub(super) fn record_unreadable(&mut self, cx: &mut Context, index: LogIndex, reason: String) {
         if self.unreadable.is_none() {
-            cx.event(Event::StateUnreadable { at, reason });
+            cx.event(Event::StateUnreadable { at: index, reason });
         }
-        self.unreadable = self.unreadable.max(Some(at));
+        self.unreadable = self.unreadable.max(Some(index));
     }
 
     /// Records that the state at this index was read back.
-    pub(super) fn record_readable(&mut self, at: LogIndex) {
-        if self.unreadable.is_some_and(|unreadable_index| unreadable_index < at) {
+    pub(super) fn record_readable(&mut self, index: LogIndex) {
+        if self.unreadable.is_some_and(|unreadable_index| unreadable_index < index) {
             self.unreadable = None;
             self.retry_at = None;
             self.backoff = Duration::ZERO;
@@ -224,24 +233,25 @@ impl Snapshots {
 
     /// Records that a snapshot of the leader could not be used, and accepts none for a while.
     pub(super) fn refuse(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
-        let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
-        let backoff = REFUSAL_BACKOFF.after(before);
-        self.refused = Some(Refused { index, reason, until: now + backoff, backoff });
+        let previous_backoff =
+            self.refused_snapshot.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
+        let backoff = REFUSAL_BACKOFF.after(previous_backoff);
+        self.refused_snapshot = Some(RefusedSnapshot { index, reason, until: now + backoff, backoff });
     }
 
     pub(super) fn refuses(&self, now: Instant) -> bool {
-        self.refused.as_ref().is_some_and(|refused| now < refused.until)
+        self.refused_snapshot.as_ref().is_some_and(|refused| now < refused.until)
     }
 
     /// Returns why the last snapshot of a leader could not be used.
     pub(super) fn refusal(&self) -> Option<NotReady> {
-        self.refused.as_ref().map(|refused| refused.reason.clone())
+        self.refused_snapshot.as_ref().map(|refused| refused.reason.clone())
     }
 
     /// Forgets that snapshot once the log has brought the node as far.
     pub(super) fn on_applied(&mut self, applied: LogIndex) {
-        if self.refused.as_ref().is_some_and(|refused| refused.index <= applied) {
-            self.refused = None;
+        if self.refused_snapshot.as_ref().is_some_and(|refused| refused.index <= applied) {
+            self.refused_snapshot = None;
         }
     }
 
@@ -250,9 +260,9 @@ impl Snapshots {
         let limits = cx.config.limits;
         let Some(raft) = &cx.raft else { return false };
         let Some(snapshot) = &cx.snapshot else { return false };
-        let applied = raft.indexes().applied;
-        let entries = applied.value().saturating_sub(snapshot.at.index.value());
-        let length = to_u64(snapshot.state.len());
+        let applied_index = raft.indexes().applied;
+        let entries_since_snapshot = applied_index.value().saturating_sub(snapshot.at.index.value());
+        let state_bytes = to_u64(snapshot.state.len());
         // Beside a full database, frequent snapshots let the log and the journal reuse their space.
         let database = cx.database.resources;
         let bytes_max = if database.is_full {
@@ -261,24 +271,24 @@ impl Snapshots {
             limits.snapshot_bytes
         };
         // A snapshot is only worth its cost when the log is much larger than the state.
-        let bytes = bytes_max.max(length.saturating_mul(2));
-        let is_first = cx.stats.snapshots_built == 0;
-        let due_at = |limit| if is_first { first_limit(limit, cx.config.id) } else { limit };
-        let is_log_long =
-            entries >= due_at(limits.snapshot_entries).max(1) || cx.applied_bytes >= due_at(bytes);
+        let log_bytes_max = bytes_max.max(state_bytes.saturating_mul(2));
+        let is_first_snapshot = cx.stats.snapshots_built == 0;
+        let staggered = |limit| if is_first_snapshot { first_limit(limit, cx.config.id) } else { limit };
+        let is_log_long = entries_since_snapshot >= staggered(limits.snapshot_entries).max(1)
+            || cx.applied_bytes >= staggered(log_bytes_max);
         let is_due = is_log_long || self.is_wanted;
-        let is_early = self.is_store_full && applied < self.full_at;
-        let must_wait = is_early || self.retry_at.is_some_and(|until| cx.now < until);
-        self.task.is_none() && entries > 0 && is_due && !must_wait
+        let is_early = self.is_store_full && applied_index < self.full_log_index;
+        let must_wait = is_early || self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
+        self.task.is_none() && entries_since_snapshot > 0 && is_due && !must_wait
     }
 
     /// Begins a snapshot of a copy of the current state.
-    pub(super) fn build(&mut self, cx: &mut Context, copy: calls::FrozenCopy) {
+    pub(super) fn build(&mut self, cx: &mut Context, frozen_copy: calls::FrozenCopy) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.retry_at = None;
         let at = raft.applied_position();
         let membership = raft.membership().clone();
-        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
+        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, frozen_copy));
         cx.applied_bytes = 0;
         self.is_wanted = false;
         self.request_job(cx, SnapshotTask::Building(at, membership));
@@ -321,17 +331,22 @@ impl Snapshots {
         self.save(cx, snapshot, SnapshotTask::Saving);
     }
 
-    fn save(&mut self, cx: &mut Context, snapshot: Snapshot, purpose: impl FnOnce(Snapshot) -> SnapshotTask) {
+    fn save(
+        &mut self,
+        cx: &mut Context,
+        snapshot: Snapshot,
+        make_task: impl FnOnce(Snapshot) -> SnapshotTask,
+    ) {
         cx.outputs.push_back(Output::SaveSnapshot(snapshot.clone()));
-        self.task = Some(purpose(snapshot));
+        self.task = Some(make_task(snapshot));
     }
 
     /// Saves the latest snapshot again. If another one is in progress, the next pass of the scrub shows whether that is still needed.
     pub(super) fn repair(&mut self, cx: &mut Context) {
         if self.task.is_none()
-            && let Some(latest) = cx.snapshot.clone()
+            && let Some(latest_snapshot) = cx.snapshot.clone()
         {
-            self.save(cx, latest, |snapshot| SnapshotTask::Repairing(snapshot.at.index));
+            self.save(cx, latest_snapshot, |snapshot| SnapshotTask::Repairing(snapshot.at.index));
         }
     }
 
@@ -340,19 +355,21 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         snapshot: Snapshot,
-        needed: &SortedMap<NodeId, LogIndex>,
+        next_indexes: &SortedMap<NodeId, LogIndex>,
     ) {
-        let is_newer = cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < snapshot.at.index);
+        let is_newer =
+            cx.snapshot.as_ref().is_none_or(|latest_snapshot| latest_snapshot.at.index < snapshot.at.index);
         if !is_newer {
             return;
         }
         cx.stats.snapshots_built += 1;
         let at = snapshot.at;
         let membership = snapshot.membership.clone();
-        let retained = cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, needed));
+        let retained_count =
+            cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, next_indexes));
         self.task = Some(SnapshotTask::Recording);
         cx.gate.compact(snapshot.clone());
-        cx.handle_raft(raft::Input::Compact { at, membership, retained });
+        cx.handle_raft(raft::Input::Compact { at, membership, retained: retained_count });
         replace_latest(cx, snapshot);
     }
 
@@ -360,9 +377,9 @@ impl Snapshots {
     pub(super) fn handle_recorded(&mut self, cx: &Context, is_full_for_records: bool) {
         if matches!(self.task, Some(SnapshotTask::Recording)) {
             self.task = None;
-            let recorded = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
+            let recorded_index = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
             let awaits_store = is_full_for_records || (self.was_log_full && self.space_budget.is_some());
-            if recorded >= Some(self.full_at) && !awaits_store {
+            if recorded_index >= Some(self.full_log_index) && !awaits_store {
                 self.is_store_full = false;
                 self.space_budget = None;
             }
@@ -411,7 +428,7 @@ impl Snapshots {
     pub(super) fn on_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
         self.task = Some(SnapshotTask::Recording);
         cx.stats.snapshots_installed += 1;
-        self.refused = None;
+        self.refused_snapshot = None;
         replace_latest(cx, snapshot);
     }
 }
@@ -434,7 +451,8 @@ impl Part for Snapshots {
         self.failed_state_bytes = 0;
         self.space_budget = None;
         self.retry_soon_if_full(cx.now);
-        if cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= self.full_at) {
+        if cx.snapshot.as_ref().is_some_and(|latest_snapshot| latest_snapshot.at.index >= self.full_log_index)
+        {
             self.is_store_full = false;
         }
     }
@@ -442,12 +460,12 @@ impl Part for Snapshots {
 
 fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
     cx.jobs.promote_next_checksum();
-    if let Some(earlier) = cx.snapshot.replace(snapshot) {
-        cx.discard(earlier.state.len(), earlier);
+    if let Some(previous_snapshot) = cx.snapshot.replace(snapshot) {
+        cx.discard(previous_snapshot.state.len(), previous_snapshot);
     }
 }
 
-/// Returns how many of the last entries in a snapshot stay in memory. `needed` has the next entry of each running follower.
+/// Returns how many of the last entries in a snapshot stay in memory. `next_indexes` has the next entry of each running follower.
 ///
 /// The configured number stays, for followers that are away for a short time. A leader also keeps what a running
 /// follower lacks. Otherwise, if it builds snapshots faster than it can send one, the entries after each snapshot
@@ -459,18 +477,22 @@ fn entries_to_retain(
     cx: &Context,
     raft: &raft::Raft,
     snapshot: &Snapshot,
-    needed: &SortedMap<NodeId, LogIndex>,
+    next_indexes: &SortedMap<NodeId, LogIndex>,
 ) -> u64 {
-    let end = snapshot.at.index;
+    let snapshot_index = snapshot.at.index;
     let limits = cx.config.limits;
-    let configured = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
-    let lacking: Vec<u64> =
-        needed.values().map(|next| end.next().value().saturating_sub(next.value())).collect();
-    let length = to_u64(snapshot.state.len());
-    let lacking_max = lacking.iter().copied().max().unwrap_or_default();
-    let fitting = raft.entries_fitting(end, lacking_max, limits.retained_bytes.max(length));
+    let configured_count =
+        raft.entries_fitting(snapshot_index, limits.retained_entries, limits.retained_bytes);
+    let missing_counts: Vec<u64> = next_indexes
+        .values()
+        .map(|next_index| snapshot_index.next().value().saturating_sub(next_index.value()))
+        .collect();
+    let state_bytes = to_u64(snapshot.state.len());
+    let missing_count_max = missing_counts.iter().copied().max().unwrap_or_default();
+    let fitting_count =
+        raft.entries_fitting(snapshot_index, missing_count_max, limits.retained_bytes.max(state_bytes));
     // A part of what a follower lacks would not help it.
-    lacking.into_iter().filter(|count| *count <= fitting).fold(configured, u64::max)
+    missing_counts.into_iter().filter(|count| *count <= fitting_count).fold(configured_count, u64::max)
 }
 
 #[cfg(test)]

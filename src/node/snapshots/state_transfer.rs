@@ -49,13 +49,13 @@ use crate::node::protocol::job::JobResult;
 use crate::node::protocol::message::{PeerMessage, StateMessage};
 
 /// Interval between rounds of maintenance.
-const INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Size of a chunk, in parts of a snapshot.
 const PARTS_PER_CHUNK: u64 = 4;
 /// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Number of requests without progress after which the node turns to the leader.
-const ATTEMPTS_MAX: u32 = 3;
+const ATTEMPTS_BEFORE_LEADER: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
 const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// Number of requests without progress after which the node tries a voter other than the leader.
@@ -69,7 +69,7 @@ pub(in crate::node) struct StateTransfer {
     /// Time of the next round, unless one is running.
     next_round_at: Instant,
     /// The round that is running.
-    running: Option<RoundKind>,
+    running_round: Option<RoundKind>,
     /// Index of the durable snapshot.
     checkpoint: LogIndex,
     /// Index up to which the database was ahead of the node when it was checked. Queries wait for it.
@@ -78,9 +78,9 @@ pub(in crate::node) struct StateTransfer {
     /// Number of the last request.
     request_number: u64,
     /// Nodes for which a job is reading a chunk, with the numbers of their requests.
-    serving: SortedMap<NodeId, u64>,
+    reading_requests: SortedMap<NodeId, u64>,
     /// Number of the last request of each node that has got a chunk.
-    served: SortedMap<NodeId, u64>,
+    served_requests: SortedMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
@@ -135,7 +135,7 @@ impl StateTransfer {
 
     /// Records that the latest snapshot is durable.
     pub(in crate::node) fn record_checkpoint(&mut self, cx: &Context) {
-        self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |latest| latest.at.index);
+        self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |snapshot| snapshot.at.index);
         if cx.lacks_state {
             self.maintain_soon(cx);
         }
@@ -146,17 +146,17 @@ impl StateTransfer {
         self.next_round_at = cx.now;
     }
 
-    fn next_round(&self, cx: &Context) -> Option<Instant> {
-        let due = if cx.database.needs_round() { cx.now } else { self.next_round_at };
-        (cx.is_on_disk && cx.raft.is_some() && self.running.is_none()).then_some(due)
+    fn next_round_due_at(&self, cx: &Context) -> Option<Instant> {
+        let due_at = if cx.database.needs_round() { cx.now } else { self.next_round_at };
+        (cx.is_on_disk && cx.raft.is_some() && self.running_round.is_none()).then_some(due_at)
     }
 
     /// Returns the next round, and counts it as running.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
         let should_check = cx.lacks_state && self.checkpoint >= cx.applied;
-        self.running = Some(if should_check { RoundKind::Check } else { RoundKind::Maintain });
-        self.next_round_at = cx.now + INTERVAL;
+        self.running_round = Some(if should_check { RoundKind::Check } else { RoundKind::Maintain });
+        self.next_round_at = cx.now + MAINTENANCE_INTERVAL;
         let chunk = if should_check && let Some(transfer) = &mut self.transfer {
             transfer.chunk.take()
         } else {
@@ -175,7 +175,7 @@ impl StateTransfer {
 
     /// Ends a round. Returns whether the node has its state again. There is no report if the job could not run.
     pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
-        let kind = self.running.take();
+        let kind = self.running_round.take();
         if kind != Some(RoundKind::Check) {
             return false;
         }
@@ -214,7 +214,7 @@ impl StateTransfer {
             }
         });
         transfer.gap = gap;
-        let has_changed = transfer.request != *request;
+        let has_request_changed = transfer.request != *request;
         transfer.request = request.clone();
         if resources.has_more {
             self.next_round_at = cx.now;
@@ -224,17 +224,18 @@ impl StateTransfer {
             transfer.next_send_at = Some(cx.now.max(transfer.sent_at + delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // The source does not read a request whose number it has served.
-            if has_changed && transfer.attempts > 0 {
+            if has_request_changed && transfer.attempts > 0 {
                 self.request_number += 1;
             }
-            transfer.next_send_at =
-                Some(cx.now + cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_MAX));
+            transfer.next_send_at = Some(
+                cx.now + cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_BEFORE_LEADER),
+            );
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
             if transfer.attempts >= ATTEMPTS_AT_LEADER
                 && gap != StateGap::Ahead
-                && let Some(other) = other_source(cx)
+                && let Some(other_voter) = other_source(cx)
             {
-                transfer.source = Some(other);
+                transfer.source = Some(other_voter);
                 transfer.attempts = 0;
             }
         }
@@ -248,7 +249,7 @@ impl StateTransfer {
             return;
         }
         let leader = if cx.leader() == Some(cx.config.id) { None } else { cx.leader() };
-        if transfer.source.is_none() || (transfer.attempts >= ATTEMPTS_MAX && leader.is_some()) {
+        if transfer.source.is_none() || (transfer.attempts >= ATTEMPTS_BEFORE_LEADER && leader.is_some()) {
             transfer.source = leader;
         }
         let Some(source) = transfer.source else {
@@ -272,10 +273,16 @@ impl StateTransfer {
     }
 
     /// Passes the answer to the last request to the next round.
-    pub(in crate::node) fn handle_chunk(&mut self, cx: &Context, from: NodeId, number: u64, chunk: Bytes) {
+    pub(in crate::node) fn handle_chunk(
+        &mut self,
+        cx: &Context,
+        from: NodeId,
+        request_number: u64,
+        chunk: Bytes,
+    ) {
         let Some(transfer) = &mut self.transfer else { return };
         let is_in_flight = transfer.next_send_at.is_some() && transfer.attempts > 0;
-        if !is_in_flight || transfer.source != Some(from) || number != self.request_number {
+        if !is_in_flight || transfer.source != Some(from) || request_number != self.request_number {
             return;
         }
         // The source answers a repeated request with an empty chunk, so its first answer was lost.
@@ -294,25 +301,30 @@ impl StateTransfer {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        number: u64,
+        request_number: u64,
         request: Bytes,
     ) {
-        if !cx.is_member(from) || cx.lacks_state || self.serving.contains_key(&from) {
+        if !cx.is_member(from) || cx.lacks_state || self.reading_requests.contains_key(&from) {
             return;
         }
         cx.record_fetch(from);
-        if self.served.get(&from) == Some(&number) {
-            return send(cx, from, StateMessage::Chunk(number, Bytes::new()));
+        if self.served_requests.get(&from) == Some(&request_number) {
+            return send(cx, from, StateMessage::Chunk(request_number, Bytes::new()));
         }
-        self.serving.insert(from, number);
-        let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_CHUNK).min(CHUNK_BYTES_MAX);
+        self.reading_requests.insert(from, request_number);
+        let chunk_bytes =
+            cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_CHUNK).min(CHUNK_BYTES_MAX);
         let copy_id = cx.seed.stream("state copy", cx.now.as_nanos()).draw();
-        let options =
-            ServeOptions { to: from, bytes: to_usize(bytes).max(1), is_latest: is_latest(cx), copy_id };
-        run(cx, JobResult::ChunkRead { to: from, chunk: Bytes::new() }, move |database| {
-            let served = database.serve(options, &request);
+        let options = ServeOptions {
+            to: from,
+            bytes: to_usize(chunk_bytes).max(1),
+            is_latest: has_latest_state(cx),
+            copy_id,
+        };
+        spawn_database_job(cx, JobResult::ChunkRead { to: from, chunk: Bytes::new() }, move |database| {
+            let chunk_result = database.serve(options, &request);
             database.check_failure()?;
-            Ok(match served {
+            Ok(match chunk_result {
                 Ok(chunk) => JobResult::ChunkRead { to: from, chunk },
                 Err(error) => JobResult::DatabaseUnreadable {
                     reader: DatabaseReader::Transfer(from),
@@ -335,29 +347,29 @@ impl StateTransfer {
 
     /// Sends the chunk that a job has read.
     pub(in crate::node) fn handle_chunk_read(&mut self, cx: &mut Context, to: NodeId, chunk: Bytes) {
-        let Some(number) = self.serving.remove(&to) else { return };
+        let Some(request_number) = self.reading_requests.remove(&to) else { return };
         if !chunk.is_empty() {
             cx.state_bytes_sent += to_u64(chunk.len());
-            self.served.insert(to, number);
-            send(cx, to, StateMessage::Chunk(number, chunk));
+            self.served_requests.insert(to, request_number);
+            send(cx, to, StateMessage::Chunk(request_number, chunk));
         }
     }
 }
 
 /// Selects a connected voter other than the leader.
 fn other_source(cx: &Context) -> Option<NodeId> {
-    let mut others = &cx.links.reached() & cx.membership()?.voters();
-    others.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
+    let mut candidates = &cx.links.reached() & cx.membership()?.voters();
+    candidates.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
     let random_number = cx.seed.stream("state source", cx.now.as_nanos()).draw();
-    if others.is_empty() {
+    if candidates.is_empty() {
         return None;
     }
-    let position = random_number % to_u64(others.len());
-    others.into_iter().nth(to_usize(position))
+    let position = random_number % to_u64(candidates.len());
+    candidates.into_iter().nth(to_usize(position))
 }
 
 /// Returns whether this node leads, and has applied all that it can know to be committed without further acknowledgments.
-fn is_latest(cx: &Context) -> bool {
+fn has_latest_state(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     (raft.has_committed_in_its_term() || is_leader_stalled(cx)) && raft.indexes().commit == cx.applied
 }
@@ -374,27 +386,27 @@ fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
 }
 
 /// Begins a job on the database. A replay has none, and finds the result among its inputs.
-fn run(
+fn spawn_database_job(
     cx: &mut Context,
-    not_run: JobResult,
+    result_if_not_run: JobResult,
     work: impl FnOnce(&DatabaseHandle) -> Result<JobResult, CallError> + Send + 'static,
 ) {
     let Some(database) = cx.jobs.database.clone() else { return };
     let work = move || work(&database).unwrap_or_else(|error| JobResult::DatabaseFailed(error.message));
-    cx.jobs.background.push_back(Work::on_copy(not_run, work));
+    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, work));
 }
 
 impl Part for StateTransfer {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         let next_send_at = self.transfer.as_ref().and_then(|transfer| transfer.next_send_at);
-        [self.next_round(cx), next_send_at].into_iter().flatten().min()
+        [self.next_round_due_at(cx), next_send_at].into_iter().flatten().min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         self.send_request(cx);
-        if self.next_round(cx).is_some_and(|due| due <= cx.now) {
+        if self.next_round_due_at(cx).is_some_and(|due_at| due_at <= cx.now) {
             let maintenance = self.begin_round(cx);
-            run(cx, JobResult::DatabaseMaintained(None), move |database| {
+            spawn_database_job(cx, JobResult::DatabaseMaintained(None), move |database| {
                 let round = database.maintain(maintenance)?;
                 Ok(JobResult::DatabaseMaintained(Some(Box::new(round))))
             });
@@ -405,7 +417,7 @@ impl Part for StateTransfer {
     fn handle_restored(&mut self, cx: &mut Context) {
         if cx.is_on_disk {
             cx.lacks_state = true;
-            if let Some(kind) = &mut self.running {
+            if let Some(kind) = &mut self.running_round {
                 *kind = RoundKind::Maintain;
             }
         }

@@ -9,7 +9,7 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{BACKOFF, ENTRY_OVERHEAD, Snapshots, first_limit};
+use super::{BACKOFF, ENTRY_OVERHEAD_BYTES, Snapshots, first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
@@ -258,7 +258,7 @@ fn commands_that_are_said_not_to_grow_leave_room_in_a_full_log() {
     for length in [900, 100, 10] {
         let command = Transaction::new().then(Operation::delete(vec![b'k'; length]));
         let accepted = cluster.propose(&command.encode(), 1000);
-        used += accepted * (to_u64(length) + ENTRY_OVERHEAD);
+        used += accepted * (to_u64(length) + ENTRY_OVERHEAD_BYTES);
         assert!(accepted > 0 && used < ROOM, "{accepted} keys of {length} bytes");
     }
     let node = cluster.nodes.get_mut(&1).unwrap();

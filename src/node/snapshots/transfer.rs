@@ -46,14 +46,14 @@ const RETRIES_MAX: u32 = 5;
 
 /// Snapshot that is being sent.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Outgoing {
+struct OutgoingTransfer {
     meta: SnapshotMeta,
     #[serde(serialize_with = "payload::snapshot")]
     state: Bytes,
     /// Number of bytes that the follower has acknowledged.
-    acknowledged: u64,
+    acknowledged_bytes: u64,
     /// Number of bytes that were sent.
-    sent: u64,
+    sent_bytes: u64,
     window: Window,
     /// Time of the next probe.
     timeout_at: Instant,
@@ -64,19 +64,19 @@ struct Outgoing {
     reconnect_probe_at: Option<Instant>,
 }
 
-impl Outgoing {
+impl OutgoingTransfer {
     /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
-        let limit = to_u64(self.window.limit());
+        let window_bytes = to_u64(self.window.limit());
         let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
-        let window = self.acknowledged + limit.min(PARTS_IN_FLIGHT_MAX * part_bytes);
-        while self.sent < self.meta.length.min(window) {
-            let offset = self.sent;
+        let window_end = self.acknowledged_bytes + window_bytes.min(PARTS_IN_FLIGHT_MAX * part_bytes);
+        while self.sent_bytes < self.meta.length.min(window_end) {
+            let offset = self.sent_bytes;
             let end = self.meta.length.min(offset + part_bytes);
             let bytes = self.state.slice(to_usize(offset)..to_usize(end));
             let meta = self.meta.clone();
             cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
-            self.sent = end;
+            self.sent_bytes = end;
         }
     }
 
@@ -94,12 +94,12 @@ impl Outgoing {
 
 /// Snapshot that is being received.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Incoming {
+struct IncomingTransfer {
     from: NodeId,
     meta: SnapshotMeta,
     state: Received,
     /// Parts that have overtaken an earlier one, by offset.
-    early: SortedMap<u64, SnapshotChunk>,
+    early_parts: SortedMap<u64, SnapshotChunk>,
 }
 
 /// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
@@ -124,21 +124,23 @@ impl Received {
     }
 }
 
-impl Incoming {
+impl IncomingTransfer {
     /// Adds a part, and those that have overtaken it.
     fn add(&mut self, offset: u64, bytes: &[u8]) {
         let fits = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
         }
-        self.early.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
-        while let Some((offset, chunk)) = self.early.pop_first_if(|offset, _| *offset <= self.state.length) {
+        self.early_parts.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
+        while let Some((offset, chunk)) =
+            self.early_parts.pop_first_if(|offset, _| *offset <= self.state.length)
+        {
             if offset == self.state.length {
                 self.state.push(chunk);
             }
         }
-        if to_u64(self.early.len()) >= PARTS_IN_FLIGHT_MAX {
-            self.early.pop_last();
+        if to_u64(self.early_parts.len()) >= PARTS_IN_FLIGHT_MAX {
+            self.early_parts.pop_last();
         }
     }
 }
@@ -159,16 +161,16 @@ struct Chunk {
 /// Snapshot transfers from and to this node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Transfers {
-    outgoing: SortedMap<NodeId, Outgoing>,
-    incoming: Option<Incoming>,
+    outgoing: SortedMap<NodeId, OutgoingTransfer>,
+    incoming: Option<IncomingTransfer>,
     /// Nodes that join the cluster, with the index that this leader had applied when it learned of their admission.
-    admitted: SortedMap<NodeId, LogIndex>,
+    admission_indexes: SortedMap<NodeId, LogIndex>,
 }
 
 impl Transfers {
     /// Returns the lowest index of a snapshot with which a joining node may begin.
     pub(in crate::node) fn admission_of(&self, node: NodeId) -> Option<LogIndex> {
-        self.admitted.get(&node).copied()
+        self.admission_indexes.get(&node).copied()
     }
 
     /// Iterates over the nodes that receive a snapshot, each with the index of that snapshot.
@@ -186,7 +188,7 @@ impl Transfers {
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
         let is_member = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
         if is_member {
-            self.transfer(cx, to);
+            self.start_transfer(cx, to);
         } else {
             cx.handle_raft(raft::Input::SnapshotSent { to, arrived: false });
         }
@@ -201,15 +203,15 @@ impl Transfers {
         if self.outgoing.contains_key(&to) {
             return true;
         }
-        let admitted = *self.admitted.entry(to).or_insert(cx.applied);
-        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admitted);
+        let admission = *self.admission_indexes.entry(to).or_insert(cx.applied);
+        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admission);
         if is_recent {
-            self.transfer(cx, to);
+            self.start_transfer(cx, to);
         }
         is_recent
     }
 
-    fn transfer(&mut self, cx: &mut Context, to: NodeId) {
+    fn start_transfer(&mut self, cx: &mut Context, to: NodeId) {
         let Some(snapshot) = &cx.snapshot else { return };
         let Some(soft_state) = cx.soft_state() else { return };
         let meta = SnapshotMeta {
@@ -219,11 +221,11 @@ impl Transfers {
             length: to_u64(snapshot.state.len()),
             checksum: cx.jobs.checksum(&snapshot.state),
         };
-        let mut outgoing = Outgoing {
+        let mut outgoing = OutgoingTransfer {
             meta,
             state: snapshot.state.clone(),
-            acknowledged: 0,
-            sent: 0,
+            acknowledged_bytes: 0,
+            sent_bytes: 0,
             window: Window::default(),
             timeout_at: cx.now + probe_timeout(cx),
             retries: 0,
@@ -231,8 +233,8 @@ impl Transfers {
             reconnect_probe_at: None,
         };
         outgoing.send_parts(cx, to);
-        if let Some(earlier) = self.outgoing.insert(to, outgoing) {
-            discard_outgoing(cx, earlier);
+        if let Some(previous_transfer) = self.outgoing.insert(to, outgoing) {
+            discard_outgoing(cx, previous_transfer);
         }
         cx.stats.snapshots_sent += 1;
     }
@@ -249,8 +251,8 @@ impl Transfers {
             SnapshotMessage::Part { parcel: meta, offset, bytes } => {
                 self.handle_part(cx, join, snapshots, from, Chunk { meta, offset, bytes })
             }
-            SnapshotMessage::Received { term, at, until, is_done } => {
-                self.handle_acknowledgement(cx, from, term, at, until, is_done);
+            SnapshotMessage::Received { term, at, until: received_bytes, is_done } => {
+                self.handle_acknowledgement(cx, from, term, at, received_bytes, is_done);
             }
         }
     }
@@ -261,33 +263,34 @@ impl Transfers {
         from: NodeId,
         term: Term,
         at: Position,
-        until: u64,
+        received_bytes: u64,
         is_done: bool,
     ) {
         let timeout_at = cx.now + probe_timeout(cx);
         let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
         let is_same_transfer = outgoing.meta.term == term && outgoing.meta.at == at;
-        if !is_same_transfer || until > outgoing.meta.length {
+        if !is_same_transfer || received_bytes > outgoing.meta.length {
             return;
         }
         if is_done {
             return self.end_transfer(cx, from, TransferOutcome::Arrived);
         }
-        if until == 0 && outgoing.acknowledged > 0 {
+        if received_bytes == 0 && outgoing.acknowledged_bytes > 0 {
             // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
-            outgoing.acknowledged = 0;
-            outgoing.sent = 0;
+            outgoing.acknowledged_bytes = 0;
+            outgoing.sent_bytes = 0;
         }
-        let is_echo = core::mem::take(&mut outgoing.is_probing);
-        if is_echo && until == outgoing.acknowledged {
-            outgoing.sent = until;
+        let answers_probe = core::mem::take(&mut outgoing.is_probing);
+        if answers_probe && received_bytes == outgoing.acknowledged_bytes {
+            outgoing.sent_bytes = received_bytes;
         }
-        if until > outgoing.acknowledged || until == outgoing.meta.length {
+        if received_bytes > outgoing.acknowledged_bytes || received_bytes == outgoing.meta.length {
             // What an earlier leader has sent says nothing about this link.
-            let delivered_bytes = until.min(outgoing.sent).saturating_sub(outgoing.acknowledged);
+            let delivered_bytes =
+                received_bytes.min(outgoing.sent_bytes).saturating_sub(outgoing.acknowledged_bytes);
             outgoing.window.acknowledge(cx.now, to_usize(delivered_bytes));
-            outgoing.acknowledged = until;
-            outgoing.sent = outgoing.sent.max(until);
+            outgoing.acknowledged_bytes = received_bytes;
+            outgoing.sent_bytes = outgoing.sent_bytes.max(received_bytes);
             outgoing.timeout_at = timeout_at;
             outgoing.retries = 0;
         }
@@ -327,7 +330,7 @@ impl Transfers {
         if snapshots.refuses(cx.now) {
             return;
         }
-        let is_saved = |work: &SnapshotTask| match work {
+        let is_processing_it = |task: &SnapshotTask| match task {
             SnapshotTask::Joining(_, SnapshotMeta { at, .. })
             | SnapshotTask::Receiving(_, _, Snapshot { at, .. })
             | SnapshotTask::Restoring(_, _, Snapshot { at, .. })
@@ -338,15 +341,15 @@ impl Transfers {
             | SnapshotTask::Freeing
             | SnapshotTask::Recording => false,
         };
-        if snapshots.task.as_ref().is_some_and(is_saved) {
+        if snapshots.task.as_ref().is_some_and(is_processing_it) {
             return acknowledge(cx, from, &meta, meta.length);
         }
-        let is_same_state = |incoming: &mut Incoming| incoming.meta.is_same_state(&meta);
-        let mut incoming = self.incoming.take_if(is_same_state).unwrap_or_else(|| Incoming {
+        let is_same_state = |incoming: &mut IncomingTransfer| incoming.meta.is_same_state(&meta);
+        let mut incoming = self.incoming.take_if(is_same_state).unwrap_or_else(|| IncomingTransfer {
             from,
             meta: meta.clone(),
             state: Received::default(),
-            early: SortedMap::new(),
+            early_parts: SortedMap::new(),
         });
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
@@ -370,10 +373,10 @@ impl Transfers {
         join: &JoinState,
         snapshots: &Snapshots,
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
-        let Incoming { from, meta, state, .. } = self.incoming.as_ref()?;
+        let IncomingTransfer { from, meta, state, .. } = self.incoming.as_ref()?;
         if state.length < meta.length {
-            let is_passed = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
-            if is_passed && !cx.needs_snapshot_at(meta.at.index) {
+            let has_log_passed_it = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
+            if has_log_passed_it && !cx.needs_snapshot_at(meta.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -403,7 +406,7 @@ impl Transfers {
 impl Part for Transfers {
     /// Returns the time of the next probe.
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        let next_probe_at = |outgoing: &Outgoing| match outgoing.reconnect_probe_at {
+        let next_probe_at = |outgoing: &OutgoingTransfer| match outgoing.reconnect_probe_at {
             Some(reconnect_probe_at) => reconnect_probe_at.min(outgoing.timeout_at),
             None => outgoing.timeout_at,
         };
@@ -441,7 +444,7 @@ impl Part for Transfers {
         for outgoing in core::mem::take(&mut self.outgoing).into_values() {
             discard_outgoing(cx, outgoing);
         }
-        self.admitted.clear();
+        self.admission_indexes.clear();
     }
 
     /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
@@ -450,7 +453,7 @@ impl Part for Transfers {
             return;
         }
         let Some(members) = cx.membership() else { return };
-        self.admitted.retain(|node, _| members.contains(*node));
+        self.admission_indexes.retain(|node, _| members.contains(*node));
         self.outgoing.retain(|node, _| members.contains(*node));
     }
 
@@ -466,7 +469,7 @@ fn probe_timeout(cx: &Context) -> Duration {
     cx.election_timeout() * PROBE_TIMEOUT_FACTOR
 }
 
-fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
+fn discard_outgoing(cx: &mut Context, outgoing: OutgoingTransfer) {
     if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.meta.at) {
         cx.discard(outgoing.meta.length, outgoing.state);
     }
@@ -481,8 +484,8 @@ pub(in crate::node) fn oversized_snapshot(
     message: &SnapshotMessage,
 ) -> Option<(LogIndex, u64)> {
     let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
-    let is_excessive = meta.length > cx.config.limits.snapshot_state_bytes_max;
-    (is_excessive && admit_snapshot(cx, join, snapshots, from, meta).is_ok())
+    let is_oversized = meta.length > cx.config.limits.snapshot_state_bytes_max;
+    (is_oversized && admit_snapshot(cx, join, snapshots, from, meta).is_ok())
         .then_some((meta.at.index, meta.length))
 }
 
@@ -498,7 +501,7 @@ fn admit_snapshot(
     if let Some(raft) = &cx.raft {
         return match raft.admit_snapshot(from, *term, *at, membership) {
             Err(Refusal::SnapshotBehind) if cx.needs_snapshot_at(at.index) => Ok(()),
-            admitted => admitted,
+            admission => admission,
         };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
@@ -510,19 +513,28 @@ fn admit_snapshot(
 
 /// Reports to the leader that its snapshot is restored or not needed.
 pub(in crate::node) fn send_transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
-    let until = to_u64(snapshot.state.len());
+    let received_bytes = to_u64(snapshot.state.len());
     let at = snapshot.at;
-    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
+    cx.send_to(
+        to,
+        PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until: received_bytes, is_done: true }),
+    );
 }
 
 /// Tells the leader how many bytes of its snapshot have arrived.
-fn acknowledge(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64) {
+fn acknowledge(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, received_bytes: u64) {
     let SnapshotMeta { term, at, .. } = *meta;
-    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: false }));
+    cx.send_to(
+        to,
+        PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until: received_bytes, is_done: false }),
+    );
 }
 
-/// Ends the transfer of a snapshot that this node does not need, after `until` bytes.
-fn acknowledge_unneeded(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, until: u64) {
+/// Ends the transfer of a snapshot that this node does not need, after `received_bytes` bytes.
+fn acknowledge_unneeded(cx: &mut Context, to: NodeId, meta: &SnapshotMeta, received_bytes: u64) {
     let SnapshotMeta { term, at, .. } = *meta;
-    cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until, is_done: true }));
+    cx.send_to(
+        to,
+        PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until: received_bytes, is_done: true }),
+    );
 }

@@ -50,10 +50,10 @@ impl TimeKeeper {
         if cx.leadership_start.is_some() {
             return cx.cluster_time();
         }
-        let unapplied =
+        let last_unapplied_command =
             if cx.applied < cx.last_index() { cx.raft.as_ref().and_then(Raft::last_command) } else { None };
-        let logged = unapplied.and_then(|entry| time_in(&entry)).unwrap_or_default();
-        cx.cluster_time().max(logged).after(self.time_since_timestamp())
+        let logged_time = last_unapplied_command.and_then(|entry| time_in(&entry)).unwrap_or_default();
+        cx.cluster_time().max(logged_time).after(self.time_since_timestamp())
     }
 
     /// Records that entries or a snapshot came into the log.
@@ -89,10 +89,11 @@ impl Part for TimeKeeper {
             self.leader_seen_at = cx.now;
         }
         if soft_state.role == Role::Leader {
-            let last = cx.raft.as_ref().and_then(Raft::last_command);
-            let logged =
-                last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.time_since_timestamp()));
-            let time = cx.cluster_state.time().max(logged.unwrap_or_default());
+            let last_command = cx.raft.as_ref().and_then(Raft::last_command);
+            let logged_time = last_command
+                .and_then(|entry| time_in(&entry))
+                .map(|time| time.after(self.time_since_timestamp()));
+            let time = cx.cluster_state.time().max(logged_time.unwrap_or_default());
             cx.leadership_start = Some(LeadershipStart { at: cx.now, cluster_time: time });
         }
     }

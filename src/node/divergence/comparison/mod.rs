@@ -42,11 +42,11 @@ use crate::node::{Difference, Event};
 use crate::raft::{self, SoftState};
 
 /// Time between a command and the next mark.
-const INTERVAL: Duration = Duration::from_secs(1);
+const MARK_DELAY: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would delay commands.
 const STATE_BYTES_MAX: usize = 256 * 1024;
 /// Multiple of that size up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
-const MEASURED_STATES_MAX: usize = 16;
+const MEASURED_SIZE_FACTOR_MAX: usize = 16;
 /// Number of marks that may cost as much as encoding one state of that size, on average.
 const MARKS_PER_STATE: usize = 4;
 /// Number of marks that wait for the leader's hashes.
@@ -71,11 +71,11 @@ pub(in crate::node) struct Comparison {
     /// Hashes at the last marks.
     pub(in crate::node) marks: VecDeque<MarkHashes>,
     /// Index of the last mark at which the state was encoded.
-    measured_at: LogIndex,
+    measured_index: LogIndex,
     /// Length of that encoding in bytes.
     measured_bytes: usize,
     /// Number of marks since then.
-    skipped: usize,
+    unmeasured_marks: usize,
     /// Time at which this leader appends the next mark.
     next_mark_at: Option<Instant>,
     /// First difference that this node has found.
@@ -128,7 +128,7 @@ impl Comparison {
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
         let is_needed = self.is_due && self.next_mark_at.is_none();
         if is_needed && cx.leads() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
-            self.next_mark_at = Some(cx.now + INTERVAL);
+            self.next_mark_at = Some(cx.now + MARK_DELAY);
         }
     }
 
@@ -140,39 +140,39 @@ impl Comparison {
 
     /// Returns the conditions under which the state is encoded at the next mark.
     pub(in crate::node) fn hash_options(&self, cx: &Context) -> HashOptions {
-        let if_small = self.may_encode(cx, ReportedSize::Small);
-        let if_unknown = self.may_encode(cx, ReportedSize::Unknown);
+        let encode_if_small = self.may_encode(cx, ReportedSize::Small);
+        let encode_if_size_unknown = self.may_encode(cx, ReportedSize::Unknown);
         HashOptions {
             version: cx.cluster_state.version(),
             feature_level: cx.metadata().feature_level(),
             bytes_max: state_bytes_max(),
-            if_small,
-            if_unknown,
+            encode_if_small,
+            encode_if_size_unknown,
         }
     }
 
     /// Records the length of the state at a mark, if it was encoded there.
-    pub(in crate::node) fn record_length(&mut self, mark: LogIndex, length: Option<usize>) {
-        self.skipped += 1;
+    pub(in crate::node) fn record_length(&mut self, mark_index: LogIndex, length: Option<usize>) {
+        self.unmeasured_marks += 1;
         if let Some(length) = length {
-            self.measured_at = mark;
+            self.measured_index = mark_index;
             self.measured_bytes = length;
-            self.skipped = 0;
+            self.unmeasured_marks = 0;
         }
     }
 
     /// Decides whether the state is likely to be small enough to be encoded at the next mark.
     fn may_encode(&self, cx: &Context, reported_size: ReportedSize) -> bool {
-        let later_snapshot = cx.snapshot.as_ref().filter(|latest| latest.at.index > self.measured_at);
-        let length = match later_snapshot {
+        let later_snapshot = cx.snapshot.as_ref().filter(|snapshot| snapshot.at.index > self.measured_index);
+        let last_known_bytes = match later_snapshot {
             Some(_) if reported_size == ReportedSize::Small => return true,
-            Some(latest) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
+            Some(snapshot) => ClusterState::state_in(&snapshot.state).map_or(0, <[u8]>::len),
             None => self.measured_bytes,
         };
         let bytes_max = state_bytes_max();
         // Each mark without an encoding adds to the budget for the next one.
-        let budget = (bytes_max / MARKS_PER_STATE).saturating_mul(self.skipped + 1);
-        length <= budget.clamp(bytes_max, bytes_max * MEASURED_STATES_MAX)
+        let budget_bytes = (bytes_max / MARKS_PER_STATE).saturating_mul(self.unmeasured_marks + 1);
+        last_known_bytes <= budget_bytes.clamp(bytes_max, bytes_max * MEASURED_SIZE_FACTOR_MAX)
     }
 
     /// Records the hashes at a mark. The leader puts its own into the log.
@@ -180,17 +180,17 @@ impl Comparison {
         &mut self,
         cx: &mut Context,
         binary_versions: &BinaryVersions,
-        mark: LogIndex,
+        mark_index: LogIndex,
         hashes: Hashes,
     ) {
-        self.marks.push_back(MarkHashes { previous: self.last, index: mark, hashes });
-        self.last = mark;
+        self.marks.push_back(MarkHashes { previous: self.last, index: mark_index, hashes });
+        self.last = mark_index;
         self.answers = Some(0);
         self.is_due = false;
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
-        publish(cx, binary_versions, mark, hashes);
+        publish(cx, binary_versions, mark_index, hashes);
     }
 
     /// Compares the hashes of a leader with those of this node.
@@ -199,24 +199,28 @@ impl Comparison {
         cx: &mut Context,
         binary_versions: &BinaryVersions,
         leader: NodeId,
-        supported: (u16, u16),
-        mark: LogIndex,
-        theirs: Hashes,
+        leader_versions: (u16, u16),
+        mark_index: LogIndex,
+        leader_hashes: Hashes,
     ) {
-        let Some(own) = self.marks.iter().find(|own| own.index == mark).copied() else { return };
-        let level = cx.metadata().feature_level();
-        let answers_differ = match (own.hashes.answers, theirs.answers) {
+        let Some(own_mark) = self.marks.iter().find(|own_mark| own_mark.index == mark_index).copied() else {
+            return;
+        };
+        let feature_level = cx.metadata().feature_level();
+        let answers_differ = match (own_mark.hashes.answers, leader_hashes.answers) {
             (Some(own_hash), Some(leader_hash)) => own_hash != leader_hash,
             (None, _) | (_, None) => false,
         };
-        let states_differ = match (own.hashes.state, theirs.state) {
-            (Some(own_hash), Some(leader_hash)) => state_hash::differ(own_hash, leader_hash, level),
+        let states_differ = match (own_mark.hashes.state, leader_hashes.state) {
+            (Some(own_hash), Some(leader_hash)) => {
+                state_hash::states_diverge(own_hash, leader_hash, feature_level)
+            }
             (None, _) | (_, None) => false,
         };
         if answers_differ || states_differ {
             // Only the answers show in which range the divergence has begun.
-            let range_start = answers_differ.then_some(own.previous);
-            self.report(cx, binary_versions, leader, supported, range_start, mark);
+            let range_start = answers_differ.then_some(own_mark.previous);
+            self.report(cx, binary_versions, leader, leader_versions, range_start, mark_index);
         }
     }
 
@@ -226,7 +230,7 @@ impl Comparison {
         cx: &mut Context,
         binary_versions: &BinaryVersions,
         leader: NodeId,
-        supported: (u16, u16),
+        leader_versions: (u16, u16),
         after: Option<LogIndex>,
         until: LogIndex,
     ) {
@@ -237,7 +241,7 @@ impl Comparison {
             node: cx.config.id,
             supports: binary_versions.own.versions().into_inner(),
             leader,
-            leader_supports: supported,
+            leader_supports: leader_versions,
             version: cx.cluster_state.version(),
             after,
             until,
@@ -251,13 +255,13 @@ impl Comparison {
 pub(in crate::node) fn publish(
     cx: &mut Context,
     binary_versions: &BinaryVersions,
-    mark: LogIndex,
+    mark_index: LogIndex,
     hashes: Hashes,
 ) {
     if cx.leads() {
         let versions = binary_versions.own.versions().into_inner();
-        let control = ControlEntry::Compare { node: cx.config.id, versions, mark, hashes };
-        cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
+        let control_entry = ControlEntry::Compare { node: cx.config.id, versions, mark: mark_index, hashes };
+        cx.handle_raft(raft::Input::Note(control_entry.seal(cx.cluster_time())));
     }
 }
 
@@ -271,10 +275,10 @@ impl Part for Comparison {
             return;
         }
         self.next_mark_at = None;
-        let control = ControlEntry::Mark {
+        let control_entry = ControlEntry::Mark {
             with_state: self.marks.back().is_some_and(|mark| mark.hashes.state.is_some()),
         };
-        cx.handle_raft(raft::Input::Note(control.seal(cx.cluster_time())));
+        cx.handle_raft(raft::Input::Note(control_entry.seal(cx.cluster_time())));
     }
 
     /// Continues the comparisons of a former leader, or leaves them to the next one.

@@ -39,9 +39,9 @@ pub(in crate::node) struct Verdict {
     /// The oldest and the latest version that this node's binary supports.
     versions: (u16, u16),
     rounds: SortedMap<LogIndex, Round>,
-    last_audit: LogIndex,
+    last_audit_index: LogIndex,
     /// Index of the last round that has decided whether this node is outvoted.
-    decided_at: LogIndex,
+    decided_index: LogIndex,
     is_outvoted: bool,
     /// The members that were outvoted according to their last poll or reply.
     outvoted_peers: BTreeSet<NodeId>,
@@ -53,12 +53,12 @@ pub(in crate::node) struct Verdict {
 struct Round {
     feature_level: u16,
     hashes: SortedMap<NodeId, Hashes>,
-    claim: Option<Claim>,
+    claim: Option<LeaderClaim>,
 }
 
 /// The hashes that a leader has put into the log.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Claim {
+struct LeaderClaim {
     hashes: Hashes,
     applied_at: Instant,
     /// Whether this node had caught up by then.
@@ -89,22 +89,22 @@ impl Verdict {
 
     /// Returns the index at which this node is outvoted, if `node` contradicts it there.
     pub(in crate::node) fn outvoted_by(&self, cx: &Context, node: NodeId) -> Option<LogIndex> {
-        let round = self.rounds.get(&self.decided_at)?;
+        let round = self.rounds.get(&self.decided_index)?;
         let own_hashes = round.hashes.get(&cx.config.id)?;
         let peer_hashes = round.hashes.get(&node)?;
         let agrees = round.agree(own_hashes, peer_hashes)?;
-        (self.is_outvoted && !agrees).then_some(self.decided_at)
+        (self.is_outvoted && !agrees).then_some(self.decided_index)
     }
 
     pub(in crate::node) fn is_suspect(&self, cx: &Context) -> bool {
-        !self.is_outvoted && self.rounds.range(self.decided_at..).any(|(_, round)| round.is_suspect(cx))
+        !self.is_outvoted && self.rounds.range(self.decided_index..).any(|(_, round)| round.is_suspect(cx))
     }
 
     /// Begins the round of the mark that was just applied.
     pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
         self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), claim: None });
-        let mark_indexes = self.rounds.keys().copied().filter(|at| *at != self.last_audit);
+        let mark_indexes = self.rounds.keys().copied().filter(|index| *index != self.last_audit_index);
         let excess_mark = mark_indexes.rev().nth(MARKS_MAX);
         if let Some(excess_mark) = excess_mark {
             self.rounds.remove(&excess_mark);
@@ -113,7 +113,7 @@ impl Verdict {
 
     /// Begins the round of the audit that was just applied.
     pub(in crate::node) fn begin_audit(&mut self, cx: &Context) {
-        self.last_audit = cx.applied;
+        self.last_audit_index = cx.applied;
         self.begin_mark(cx);
     }
 
@@ -122,16 +122,16 @@ impl Verdict {
         &mut self,
         cx: &Context,
         leader: NodeId,
-        at: LogIndex,
+        index: LogIndex,
         hashes: Hashes,
         was_in_service: bool,
     ) {
-        let Some(round) = self.rounds.get_mut(&at) else { return };
-        round.claim = Some(Claim { hashes, applied_at: cx.now, was_in_service });
+        let Some(round) = self.rounds.get_mut(&index) else { return };
+        round.claim = Some(LeaderClaim { hashes, applied_at: cx.now, was_in_service });
         if leader != cx.config.id {
             round.hashes.entry(leader).or_insert(hashes);
         }
-        self.decide(cx, at);
+        self.decide(cx, index);
     }
 
     /// Records the hashes of a member, which may be this node.
@@ -139,19 +139,19 @@ impl Verdict {
         &mut self,
         cx: &Context,
         node: NodeId,
-        at: LogIndex,
+        index: LogIndex,
         hashes: Hashes,
     ) {
-        let Some(round) = self.rounds.get_mut(&at) else { return };
-        let previous = round.hashes.insert(node, hashes);
-        if previous != Some(hashes) {
-            self.decide(cx, at);
+        let Some(round) = self.rounds.get_mut(&index) else { return };
+        let previous_hashes = round.hashes.insert(node, hashes);
+        if previous_hashes != Some(hashes) {
+            self.decide(cx, index);
         }
     }
 
     pub(in crate::node) fn handle_poll(&mut self, cx: &mut Context, from: NodeId, poll: HashPoll) {
-        for (at, hashes) in poll.hashes.into_iter().take(ROUNDS_MAX) {
-            self.record_hashes(cx, from, at, hashes);
+        for (index, hashes) in poll.hashes.into_iter().take(ROUNDS_MAX) {
+            self.record_hashes(cx, from, index, hashes);
         }
         if poll.is_outvoted {
             self.outvoted_peers.insert(from);
@@ -159,38 +159,39 @@ impl Verdict {
             self.outvoted_peers.remove(&from);
         }
         if !poll.is_reply {
-            self.send(cx, from, PollKind::Reply);
+            self.send_poll(cx, from, PollKind::Reply);
         }
     }
 
     /// Decides from the round at this index whether this node is outvoted, if a quorum has reported enough.
-    fn decide(&mut self, cx: &Context, at: LogIndex) {
-        let round = &self.rounds[&at];
-        if at < self.decided_at {
+    fn decide(&mut self, cx: &Context, index: LogIndex) {
+        let round = &self.rounds[&index];
+        if index < self.decided_index {
             return;
         }
         if round.is_disputed(cx) {
             self.next_poll_at.get_or_insert(cx.now);
         }
-        let Some(members) = cx.membership() else { return };
-        let Some(own) = round.hashes.get(&cx.config.id) else { return };
+        let Some(membership) = cx.membership() else { return };
+        let Some(own_hashes) = round.hashes.get(&cx.config.id) else { return };
         // Equal answers do not show that an earlier difference has left the state.
-        let confirms = |other: &Hashes| {
-            round.agree(own, other) == Some(true)
-                && (at == self.decided_at || round.same_state(own, other).is_some())
+        let confirms_own_state = |peer_hashes: &Hashes| {
+            round.agree(own_hashes, peer_hashes) == Some(true)
+                && (index == self.decided_index || round.have_same_state(own_hashes, peer_hashes).is_some())
         };
-        if round.outvotes(own, members) {
+        if round.is_outvoting(own_hashes, membership) {
             self.is_outvoted = true;
-            self.decided_at = at;
-        } else if members.is_quorum(&round.nodes(confirms)) {
+            self.decided_index = index;
+        } else if membership.is_quorum(&round.nodes_matching(confirms_own_state)) {
             self.is_outvoted = false;
-            self.decided_at = at;
+            self.decided_index = index;
         }
     }
 
-    fn send(&self, cx: &mut Context, to: NodeId, kind: PollKind) {
-        let own_hashes_in =
-            |(at, round): (&LogIndex, &Round)| round.hashes.get(&cx.config.id).map(|hashes| (*at, *hashes));
+    fn send_poll(&self, cx: &mut Context, to: NodeId, kind: PollKind) {
+        let own_hashes_in = |(index, round): (&LogIndex, &Round)| {
+            round.hashes.get(&cx.config.id).map(|hashes| (*index, *hashes))
+        };
         let hashes = self.rounds.iter().filter_map(own_hashes_in).collect();
         let is_reply = kind == PollKind::Reply;
         if to != cx.config.id && cx.can_send() && !cx.links.has_lost(to) {
@@ -214,50 +215,53 @@ impl Round {
             (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
             (None, _) | (_, None) => None,
         };
-        match (same_answers, self.same_state(first, second)) {
+        match (same_answers, self.have_same_state(first, second)) {
             (Some(same_answers), Some(same_state)) => Some(same_answers && same_state),
             (Some(is_same), None) | (None, Some(is_same)) => Some(is_same),
             (None, None) => None,
         }
     }
 
-    fn same_state(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+    fn have_same_state(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         state_hash::same_content(first.state?, second.state?, self.feature_level)
     }
 
-    fn nodes(&self, matches: impl Fn(&Hashes) -> bool) -> BTreeSet<NodeId> {
-        self.hashes.iter().filter(|(_, hashes)| matches(hashes)).map(|(node, _)| *node).collect()
+    fn nodes_matching(&self, is_match: impl Fn(&Hashes) -> bool) -> BTreeSet<NodeId> {
+        self.hashes.iter().filter(|(_, hashes)| is_match(hashes)).map(|(node, _)| *node).collect()
     }
 
     /// Returns whether a quorum agrees on hashes that contradict those of this node.
-    fn outvotes(&self, own: &Hashes, members: &Membership) -> bool {
-        let contradicts = |other: &Hashes| self.agree(own, other) == Some(false);
-        self.hashes.values().filter(|rival| contradicts(rival)).any(|rival| {
-            let supporters = self.nodes(|other| contradicts(other) && self.agree(rival, other) == Some(true));
-            members.is_quorum(&supporters)
+    fn is_outvoting(&self, own_hashes: &Hashes, membership: &Membership) -> bool {
+        let contradicts = |peer_hashes: &Hashes| self.agree(own_hashes, peer_hashes) == Some(false);
+        self.hashes.values().filter(|rival_hashes| contradicts(rival_hashes)).any(|rival_hashes| {
+            let supporters = self.nodes_matching(|peer_hashes| {
+                contradicts(peer_hashes) && self.agree(rival_hashes, peer_hashes) == Some(true)
+            });
+            membership.is_quorum(&supporters)
         })
     }
 
     fn is_disputed(&self, cx: &Context) -> bool {
-        let Some(own) = self.hashes.get(&cx.config.id) else { return false };
+        let Some(own_hashes) = self.hashes.get(&cx.config.id) else { return false };
         if self.unsupported_claim(cx).is_some() {
             return true;
         }
-        let opponents = self.nodes(|other| self.agree(own, other) == Some(false));
+        let opponents = self.nodes_matching(|peer_hashes| self.agree(own_hashes, peer_hashes) == Some(false));
         opponents.iter().any(|node| cx.is_member(*node))
     }
 
     /// Returns the leader's hashes if they contradict this node, but none of the other voters.
-    fn unsupported_claim(&self, cx: &Context) -> Option<Claim> {
+    fn unsupported_claim(&self, cx: &Context) -> Option<LeaderClaim> {
         let claim = self.claim?;
-        let members = cx.membership()?;
-        let mut opponents = self.nodes(|other| self.agree(&claim.hashes, other) == Some(false));
+        let membership = cx.membership()?;
+        let mut opponents =
+            self.nodes_matching(|peer_hashes| self.agree(&claim.hashes, peer_hashes) == Some(false));
         let contradicts_this_node = opponents.remove(&cx.config.id);
-        if !contradicts_this_node || opponents.iter().any(|node| members.is_voter(*node)) {
+        if !contradicts_this_node || opponents.iter().any(|node| membership.is_voter(*node)) {
             return None;
         }
         // The only voter can differ from its own earlier process.
-        let is_only_voter = members.is_quorum(&[cx.config.id].into());
+        let is_only_voter = membership.is_quorum(&[cx.config.id].into());
         (!is_only_voter).then_some(claim)
     }
 
@@ -266,7 +270,7 @@ impl Round {
         // A voter that is down might side with this node, and stops a rollout by itself.
         let is_voter_down = cx
             .membership()
-            .is_some_and(|members| members.voters().iter().any(|node| cx.links.has_lost(*node)));
+            .is_some_and(|membership| membership.voters().iter().any(|node| cx.links.has_lost(*node)));
         if !claim.was_in_service {
             return true;
         }
@@ -285,12 +289,13 @@ impl Part for Verdict {
             return;
         }
         self.next_poll_at = None;
-        if self.is_outvoted || self.rounds.range(self.decided_at..).any(|(_, round)| round.is_disputed(cx)) {
+        if self.is_outvoted || self.rounds.range(self.decided_index..).any(|(_, round)| round.is_disputed(cx))
+        {
             self.next_poll_at = Some(cx.now + cx.election_timeout());
             let members: Vec<NodeId> =
                 cx.membership().map(|membership| membership.members().collect()).unwrap_or_default();
             for node in members {
-                self.send(cx, node, PollKind::Request);
+                self.send_poll(cx, node, PollKind::Request);
             }
         }
     }

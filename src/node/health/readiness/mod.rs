@@ -65,17 +65,17 @@ const STALL_INTERVALS: u32 = 20;
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
     next_probe_at: Instant,
-    target: Option<Target>,
+    target: Option<CatchUpTarget>,
     /// Time of the last probe whose index this node applied in time.
-    caught_up_at: Option<Instant>,
+    caught_up_probe_at: Option<Instant>,
     /// Time at which the copies are compared next.
     next_progress_check_at: Instant,
-    awaited: Option<AwaitedCopies>,
+    awaited_copies: Option<AwaitedCopies>,
 }
 
 /// A commit index of the leader that this node has not applied yet.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Target {
+struct CatchUpTarget {
     index: LogIndex,
     probed_at: Instant,
 }
@@ -92,12 +92,12 @@ struct AwaitedCopies {
 struct CopyProgress {
     copied_bytes: u64,
     /// Number of the replicas that have yet to catch up or to move.
-    remaining: usize,
+    remaining_replicas: usize,
 }
 
 /// Sends a probe. Only the answer of the leader has an index.
 pub(in crate::node) fn send_probe(cx: &mut Context, to: NodeId) {
-    let probe = Probe { node: cx.config.id, boot: cx.boot, sent_micros: micros(cx.now) };
+    let probe = Probe { node: cx.config.id, boot: cx.boot, sent_micros: as_micros(cx.now) };
     cx.send_to(to, PeerMessage::Probe(probe));
 }
 
@@ -117,16 +117,17 @@ impl Readiness {
         commit: Option<LogIndex>,
     ) {
         if probe.node == cx.config.id && probe.boot == cx.boot && cx.leader() == Some(from) {
-            let probed_at = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(micros(cx.now)));
+            let probed_at = Instant::ORIGIN + Duration::from_micros(probe.sent_micros.min(as_micros(cx.now)));
             self.set_target(cx, commit, probed_at);
         }
     }
 
     fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
         // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
-        let is_pending = self.target.is_some_and(|earlier| cx.now < earlier.probed_at + lag_max(cx));
-        if !is_pending && let Some(index) = index {
-            self.target = Some(Target { index, probed_at });
+        let has_pending_target =
+            self.target.is_some_and(|earlier_target| cx.now < earlier_target.probed_at + lag_max(cx));
+        if !has_pending_target && let Some(index) = index {
+            self.target = Some(CatchUpTarget { index, probed_at });
             self.next_probe_at = (probed_at + lag_max(cx)).max(self.next_probe_at);
             self.on_applied(cx);
         }
@@ -134,13 +135,14 @@ impl Readiness {
 
     /// Completes the probe whose index the node has applied.
     pub(in crate::node) fn on_applied(&mut self, cx: &Context) {
-        let Some(Target { probed_at, .. }) = self.target.take_if(|target| target.index <= cx.applied) else {
+        let Some(CatchUpTarget { probed_at, .. }) = self.target.take_if(|target| target.index <= cx.applied)
+        else {
             return;
         };
         if cx.now <= probed_at + lag_max(cx) {
-            self.caught_up_at = self.caught_up_at.max(Some(probed_at));
+            self.caught_up_probe_at = self.caught_up_probe_at.max(Some(probed_at));
         }
-        self.next_probe_at = probed_at.next_period(interval(cx)).max(cx.now);
+        self.next_probe_at = probed_at.next_period(probe_interval(cx)).max(cx.now);
     }
 
     /// Records whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
@@ -148,28 +150,31 @@ impl Readiness {
         if cx.now < self.next_progress_check_at {
             return;
         }
-        self.next_progress_check_at = cx.now + interval(cx);
-        let progress = self.awaited_replicas(cx).map(|remaining| CopyProgress { copied_bytes, remaining });
-        if progress != self.awaited.map(|awaited| awaited.progress) {
-            self.awaited = progress.map(|progress| AwaitedCopies { progress, unchanged_since: cx.now });
+        self.next_progress_check_at = cx.now + probe_interval(cx);
+        let progress = self
+            .awaited_replica_count(cx)
+            .map(|remaining_replicas| CopyProgress { copied_bytes, remaining_replicas });
+        if progress != self.awaited_copies.map(|awaited_copies| awaited_copies.progress) {
+            self.awaited_copies =
+                progress.map(|progress| AwaitedCopies { progress, unchanged_since: cx.now });
         }
     }
 
     /// Returns the number of replicas whose copies this active node waits for. The controller watches those that are being moved.
-    fn awaited_replicas(&self, cx: &Context) -> Option<usize> {
+    fn awaited_replica_count(&self, cx: &Context) -> Option<usize> {
         let metadata = cx.metadata();
         if !metadata.is_active(cx.config.id) {
             return None;
         }
-        let is_copied = |partition: &Partition| {
+        let is_being_copied = |partition: &Partition| {
             partition.adding().any(|node| metadata.is_active(node) && !partition.in_sync.contains(&node))
         };
         // A full store would hide the copies behind another reason.
         let is_store_full = false;
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(count)) => Some(to_usize(count)),
+            Err(NotReady::OutOfSync(lagging_count)) => Some(to_usize(lagging_count)),
             Err(NotReady::TakingOver(former))
-                if !metadata.moving().any(|(_, partition)| is_copied(partition)) =>
+                if !metadata.moving().any(|(_, partition)| is_being_copied(partition)) =>
             {
                 Some(metadata.replica_count(former))
             }
@@ -179,11 +184,13 @@ impl Readiness {
 
     /// Checks that a node which has not halted is ready.
     pub(in crate::node) fn check(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
-        let has_stalled = self
-            .awaited
-            .is_some_and(|awaited| awaited.unchanged_since + interval(cx) * STALL_INTERVALS <= cx.now);
+        let has_stalled = self.awaited_copies.is_some_and(|awaited_copies| {
+            awaited_copies.unchanged_since + probe_interval(cx) * STALL_INTERVALS <= cx.now
+        });
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(count)) if has_stalled => Err(NotReady::CopyStalled(count)),
+            Err(NotReady::OutOfSync(lagging_count)) if has_stalled => {
+                Err(NotReady::CopyStalled(lagging_count))
+            }
             Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
             result => result,
         }
@@ -192,17 +199,17 @@ impl Readiness {
     fn check_conditions(&self, cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
-        let own = cx.config.id;
-        let predecessors = || cx.cluster_state.enrollment().predecessors(own);
+        let own_id = cx.config.id;
+        let predecessors = || cx.cluster_state.enrollment().predecessors(own_id);
         let may_vote =
             |former: &NodeId| membership.is_voter(*former) || membership.suspended().contains_key(former);
         if let Some(former) = predecessors().find(may_vote) {
             return Err(NotReady::PredecessorVotes(former));
         }
-        if !membership.contains(own) {
+        if !membership.contains(own_id) {
             return Err(NotReady::NoCluster);
         }
-        if cx.own_member_record().votes && !membership.is_voter(own) {
+        if cx.own_member_record().votes && !membership.is_voter(own_id) {
             return Err(NotReady::AwaitsPromotion);
         }
         if cx.config.partitioning.is_none() {
@@ -210,7 +217,7 @@ impl Readiness {
         }
         check_replicas(cx, is_store_full)?;
         let mut former_members = predecessors().chain(removed_members_to_replace(cx));
-        match former_members.find(|former| has_replicas_for(cx, *former, own)) {
+        match former_members.find(|former| has_replicas_for(cx, *former, own_id)) {
             Some(former) => Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),
         }
@@ -226,13 +233,16 @@ impl Readiness {
     /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
     /// no proof, but may be deposed soon.
     pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
-        let proved_at = if cx.leads() { cx.now } else { self.caught_up_at? };
-        let until = proved_at + lag_max(cx) * 2;
-        (cx.now < until).then_some(until)
+        let proved_at = if cx.leads() { cx.now } else { self.caught_up_probe_at? };
+        let valid_until = proved_at + lag_max(cx) * 2;
+        (cx.now < valid_until).then_some(valid_until)
     }
 
     pub(in crate::node) fn check_caught_up(&self, cx: &Context) -> Result<(), NotReady> {
-        if self.caught_up_at.is_some_and(|probed_at| cx.now < probed_at + interval(cx) * VALID_INTERVALS) {
+        if self
+            .caught_up_probe_at
+            .is_some_and(|probed_at| cx.now < probed_at + probe_interval(cx) * VALID_INTERVALS)
+        {
             return Ok(());
         }
         if cx.leader().is_none() {
@@ -272,23 +282,23 @@ impl Part for Readiness {
 
 /// Checks that this node is in sync for its partitions that have a leader.
 fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
-    let own = cx.config.id;
+    let own_id = cx.config.id;
     let metadata = cx.metadata();
     // Until this process has registered, the ISRs describe the previous one.
-    let is_registered = metadata.node(own).is_some_and(|record| record.boot == cx.boot);
-    if !is_registered && metadata.partitions_of(own).next().is_some() {
+    let is_registered = metadata.node(own_id).is_some_and(|record| record.boot == cx.boot);
+    if !is_registered && metadata.partitions_of(own_id).next().is_some() {
         return Err(NotReady::Unregistered);
     }
-    let is_fenced = metadata.node(own).is_some_and(|record| record.state == NodeState::Fenced);
-    match metadata.lagging_count(own) {
+    let is_fenced = metadata.node(own_id).is_some_and(|record| record.state == NodeState::Fenced);
+    match metadata.lagging_count(own_id) {
         // Its partitions have no leader, and may be waiting for this very node.
-        0 if is_fenced && metadata.partitions_of(own).next().is_some() => {
+        0 if is_fenced && metadata.partitions_of(own_id).next().is_some() => {
             Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
-        count => {
-            let count = to_u64(count);
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(count)))
+        lagging_count => {
+            let lagging_count = to_u64(lagging_count);
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_count)))
         }
     }
 }
@@ -335,15 +345,15 @@ fn commit_index(cx: &Context) -> Option<LogIndex> {
     raft.has_committed_in_its_term().then(|| raft.indexes().commit)
 }
 
-fn interval(cx: &Context) -> Duration {
+fn probe_interval(cx: &Context) -> Duration {
     cx.election_timeout().max(INTERVAL_MIN)
 }
 
 fn lag_max(cx: &Context) -> Duration {
-    interval(cx) * LAG_INTERVALS
+    probe_interval(cx) * LAG_INTERVALS
 }
 
-fn micros(time: Instant) -> u64 {
+fn as_micros(time: Instant) -> u64 {
     time.as_nanos() / 1000
 }
 

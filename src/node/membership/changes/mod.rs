@@ -134,7 +134,7 @@ impl MemberTracker {
     /// Returns the members that were active recently, including this node.
     pub(in crate::node) fn active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         let is_active =
-            |node: &NodeId| self.silent_for(cx, *node).is_some_and(|time| time < activity_timeout(cx));
+            |node: &NodeId| self.silent_for(cx, *node).is_some_and(|silence| silence < activity_timeout(cx));
         self.progress.keys().copied().filter(is_active).chain([cx.config.id]).collect()
     }
 
@@ -148,9 +148,10 @@ impl MemberTracker {
         if !cx.leads() {
             return None;
         }
-        let members = cx.membership()?;
-        let node = members.members().find(|node| members.is_voter(*node) && cx.is_fetching(*node))?;
-        (!members.is_quorum(&self.acknowledging_members(cx))).then_some(Problem::QuorumAwaitsState { node })
+        let membership = cx.membership()?;
+        let node = membership.members().find(|node| membership.is_voter(*node) && cx.is_fetching(*node))?;
+        (!membership.is_quorum(&self.acknowledging_members(cx)))
+            .then_some(Problem::QuorumAwaitsState { node })
     }
 
     /// Schedules the next review, which is needed only while there are learners.
@@ -166,13 +167,13 @@ impl MemberTracker {
     /// Records which learners have completed a round, and whether they were fast enough.
     fn update_catch_up_rounds(&mut self, cx: &Context) {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
-        let last = raft.indexes().last;
+        let last_index = raft.indexes().last;
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
                 continue;
             }
             let learner = self.progress.entry(node).or_default();
-            let next_round = CatchUpRound { target: last, started_at: cx.now };
+            let next_round = CatchUpRound { target: last_index, started_at: cx.now };
             let round = *learner.round.get_or_insert(next_round);
             let is_in_time = cx.now.saturating_since(round.started_at) <= cx.election_timeout();
             if matched >= round.target {
@@ -220,7 +221,7 @@ impl MemberTracker {
             return None;
         }
         let is_silent = |node: &NodeId| {
-            *node != cx.config.id && self.silent_for(cx, *node).is_some_and(|time| time >= timeout)
+            *node != cx.config.id && self.silent_for(cx, *node).is_some_and(|silence| silence >= timeout)
         };
         let long_suspended_voter = || {
             self.progress.iter().find_map(|(node, progress)| {
@@ -228,10 +229,11 @@ impl MemberTracker {
                 (has_timed_out && is_listed_as(cx, *node, ListedRole::Voter)).then_some(*node)
             })
         };
-        let dead = membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
+        let failed_voter =
+            membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
         let standby = self.ready_learner(cx, ListedRole::Standby)?;
-        let stays = membership.is_voter(dead) && has_last_copy(cx, dead);
-        let step = if stays { Step::Demote(dead) } else { Step::Remove(dead) };
+        let keeps_membership = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
+        let step = if keeps_membership { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
         let change = Change::Steps(vec![Step::Promote(standby), step]);
         self.preserves_quorum(cx, &change).then_some(change)
     }
@@ -239,12 +241,19 @@ impl MemberTracker {
     /// Checks that the active members can commit the change, and can continue after it.
     fn preserves_quorum(&self, cx: &Context, change: &Change) -> bool {
         let raft = cx.raft.as_ref().expect("only a leader plans a review");
-        raft.check_change(change).is_ok_and(|next| self.have_quorum(cx, raft.membership(), &next))
+        raft.check_change(change).is_ok_and(|next_membership| {
+            self.is_quorum_active_in_both(cx, raft.membership(), &next_membership)
+        })
     }
 
-    fn have_quorum(&self, cx: &Context, old: &Membership, new: &Membership) -> bool {
-        let active = self.acknowledging_members(cx);
-        old.is_quorum(&active) && new.is_quorum(&active)
+    fn is_quorum_active_in_both(
+        &self,
+        cx: &Context,
+        old_membership: &Membership,
+        new_membership: &Membership,
+    ) -> bool {
+        let active_members = self.acknowledging_members(cx);
+        old_membership.is_quorum(&active_members) && new_membership.is_quorum(&active_members)
     }
 
     /// Adds a node on request of an operator, before the node starts or while it runs.
@@ -258,24 +267,24 @@ impl MemberTracker {
         votes: bool,
     ) {
         if cx.is_revoked_outsider(node) {
-            let why =
+            let reason =
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
-            return cx.reject_request(id, Rejection::Denied(why));
+            return cx.reject_request(id, Rejection::Denied(reason));
         }
         if cx.may_be_lost(node)
-            && let Some(last) = cx.cluster_state.loss().and_then(|loss| loss.last_assigned)
+            && let Some(last_assigned_id) = cx.cluster_state.loss().and_then(|loss| loss.last_assigned)
         {
-            let why = format!(
-                "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last}"
+            let reason = format!(
+                "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last_assigned_id}"
             );
-            return cx.reject_request(id, Rejection::Denied(why));
+            return cx.reject_request(id, Rejection::Denied(reason));
         }
         let change = Change::one(Step::AddLearner(node));
         // The listing of a suspended member may name the disk that it has lost.
         let listing = match cx.member_record(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
-            Some(known) if !is_suspended(cx, node) => {
-                Listing { votes: known.votes && votes, ..known.clone() }
+            Some(member_record) if !is_suspended(cx, node) => {
+                Listing { votes: member_record.votes && votes, ..member_record.clone() }
             }
             Some(_) | None => Listing::unclaimed(address, votes),
         };
@@ -314,9 +323,9 @@ impl MemberTracker {
             return cx.reject_request(id, rejection);
         }
         let promoted: Vec<NodeId> = change.promoted().collect();
-        let before = cx.last_index();
+        let previous_last_index = cx.last_index();
         cx.handle_raft(raft::Input::Change { id: Some(id), change });
-        let is_appended = cx.last_index() > before;
+        let is_appended = cx.last_index() > previous_last_index;
         if is_appended {
             // This write may be lost: a voter keeps its vote whatever the directory says.
             let _ = append_vote_decisions(cx, promoted.into_iter(), ListedRole::Voter);
@@ -332,39 +341,54 @@ impl MemberTracker {
         if proposals.in_flight() >= cx.config.limits.proposals_max {
             return Err(Rejection::Busy);
         }
-        let next = raft.check_change(change)?;
-        let ready = self.ready_learners(cx);
-        if let Some(node) = change.promoted().find(|node| !ready.contains(node)) {
+        let next_membership = raft.check_change(change)?;
+        let ready_learners = self.ready_learners(cx);
+        if let Some(node) = change.promoted().find(|node| !ready_learners.contains(node)) {
             return Err(Rejection::NotCaughtUp(node));
         }
-        if !self.have_quorum(cx, raft.membership(), &next) {
+        if !self.is_quorum_active_in_both(cx, raft.membership(), &next_membership) {
             return Err(Rejection::NoMajority);
         }
-        self.check_copies(cx, change, &next)?;
+        self.check_copies(cx, change, &next_membership)?;
         // If all remaining members are still learners, none of them could take over. Then the leader completes the
         // change itself, and steps down when it is removed (Raft thesis §4.2.2).
-        if !next.voters().contains(&cx.config.id) && self.best_successor(cx, &next).is_some() {
+        if !next_membership.voters().contains(&cx.config.id)
+            && self.best_successor(cx, &next_membership).is_some()
+        {
             return Err(Rejection::HandingOver);
         }
         Ok(())
     }
 
-    /// Checks that a change removes no active member with a partition of which no active member of `next` has a complete copy.
-    fn check_copies(&self, cx: &Context, change: &Change, next: &Membership) -> Result<(), Rejection> {
-        let active = self.active_members(cx);
+    /// Checks that a change removes no active member with a partition of which no active member of `next_membership` has a complete copy.
+    fn check_copies(
+        &self,
+        cx: &Context,
+        change: &Change,
+        next_membership: &Membership,
+    ) -> Result<(), Rejection> {
+        let active_members = self.active_members(cx);
         let metadata = cx.metadata();
-        let stays =
-            |node: NodeId| active.contains(&node) && next.contains(node) && !next.removed().contains(&node);
-        for node in change.leavers().filter(|node| active.contains(node)) {
-            if let Some((topic, number)) = metadata.partitions_lost_with(node, stays).next() {
-                let record =
-                    metadata.topic_named(topic).and_then(|(_, topic)| topic.partitions.get(to_usize(number)));
-                let down = record
-                    .and_then(|record| record.replicas.iter().find(|replica| !active.contains(replica)));
-                let first =
-                    down.map_or_else(String::new, |down| format!("start or remove node {down}, and then "));
+        let is_remaining_member = |node: NodeId| {
+            active_members.contains(&node)
+                && next_membership.contains(node)
+                && !next_membership.removed().contains(&node)
+        };
+        for node in change.leavers().filter(|node| active_members.contains(node)) {
+            if let Some((topic, partition_number)) =
+                metadata.partitions_lost_with(node, is_remaining_member).next()
+            {
+                let partition = metadata
+                    .topic_named(topic)
+                    .and_then(|(_, topic)| topic.partitions.get(to_usize(partition_number)));
+                let inactive_replica = partition.and_then(|partition| {
+                    partition.replicas.iter().find(|replica| !active_members.contains(replica))
+                });
+                let preceding_advice = inactive_replica.map_or_else(String::new, |inactive_replica| {
+                    format!("start or remove node {inactive_replica}, and then ")
+                });
                 return Err(Rejection::OnlyCopy(format!(
-                    "no running node but node {node} has a complete copy of partition {number} of topic {topic:?}; {first}run \
+                    "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic:?}; {preceding_advice}run \
                      `node drain {node}`, or delete the topic"
                 )));
             }
@@ -392,41 +416,43 @@ impl MemberTracker {
     }
 
     /// Returns the wanted voter if it is active, or by default the best successor.
-    pub(in crate::node) fn successor(&self, cx: &Context, wanted: Option<NodeId>) -> Option<NodeId> {
-        let voters = cx.membership()?;
-        match wanted {
+    pub(in crate::node) fn successor(&self, cx: &Context, requested_node: Option<NodeId>) -> Option<NodeId> {
+        let membership = cx.membership()?;
+        match requested_node {
             Some(node) if !may_take_over(cx, node) => None,
             Some(node) => {
                 let is_active_voter =
-                    voters.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
+                    membership.voters().contains(&node) && self.acknowledging_members(cx).contains(&node);
                 is_active_voter.then_some(node)
             }
-            None => self.best_successor(cx, voters),
+            None => self.best_successor(cx, membership),
         }
     }
 
-    /// Returns the fittest of the active voters that are still voters in `next`.
-    fn best_successor(&self, cx: &Context, next: &Membership) -> Option<NodeId> {
-        self.successors(cx, next).first().map(|progress| progress.node)
+    /// Returns the fittest of the active voters that are still voters in `next_membership`.
+    fn best_successor(&self, cx: &Context, next_membership: &Membership) -> Option<NodeId> {
+        self.successors(cx, next_membership).first().map(|progress| progress.node)
     }
 
     /// Returns the active voters whose logs are caught up, the fittest first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
-        let all = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
-        all.into_iter()
+        let successors = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
+        successors
+            .into_iter()
             .filter(|progress| progress.matched >= cx.reports.caught_up_at)
             .map(|progress| progress.node)
             .collect()
     }
 
-    /// Returns the active voters that are still voters in `next`, in the order in which they should take over.
-    fn successors(&self, cx: &Context, next: &Membership) -> Vec<Progress> {
+    /// Returns the active voters that are still voters in `next_membership`, in the order in which they should take over.
+    fn successors(&self, cx: &Context, next_membership: &Membership) -> Vec<Progress> {
         let raft = cx.raft.as_ref().expect("the membership comes from Raft");
-        let active = self.acknowledging_members(cx);
+        let active_members = self.acknowledging_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
-            let stays_voter = raft.membership().voters().contains(node) && next.voters().contains(node);
-            *node != cx.config.id && stays_voter && active.contains(node) && may_take_over(cx, *node)
+            let stays_voter =
+                raft.membership().voters().contains(node) && next_membership.voters().contains(node);
+            *node != cx.config.id && stays_voter && active_members.contains(node) && may_take_over(cx, *node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
@@ -442,8 +468,10 @@ impl MemberTracker {
 
     /// Transfers the leadership to a voter that keeps its vote after the change.
     fn hand_over_before(&self, cx: &mut Context, change: &Change) {
-        let next = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
-        if let Some(to) = next.and_then(|next| self.best_successor(cx, &next)) {
+        let next_membership = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
+        if let Some(to) =
+            next_membership.and_then(|next_membership| self.best_successor(cx, &next_membership))
+        {
             cx.handle_raft(raft::Input::HandOver(to));
         }
     }
@@ -484,7 +512,7 @@ impl MemberTracker {
                 api::Part::Learner
             },
             address: cx.address_of(node),
-            matched: progress.iter().find(|progress| progress.node == node).map(|found| found.matched),
+            matched: progress.iter().find(|progress| progress.node == node).map(|progress| progress.matched),
             silent: if node == cx.config.id { None } else { self.silent_for(cx, node) },
         };
         Some(Members {
@@ -498,18 +526,23 @@ impl MemberTracker {
 
     /// Begins to track new members and suspended nodes, and forgets what no longer applies to the role of a node.
     fn track(&mut self, membership: &Membership, now: Instant) {
-        let previous = core::mem::take(&mut self.progress);
+        let previous_members = core::mem::take(&mut self.progress);
         for node in membership.members() {
-            let old = previous.get(&node).copied().unwrap_or_default();
-            let new = self.progress.entry(node).or_default();
-            new.activity = Some(old.activity.unwrap_or(Activity { last_message_at: now, active_since: now }));
+            let previous_progress = previous_members.get(&node).copied().unwrap_or_default();
+            let member_progress = self.progress.entry(node).or_default();
+            member_progress.activity = Some(
+                previous_progress.activity.unwrap_or(Activity { last_message_at: now, active_since: now }),
+            );
             if membership.learners().contains(&node) {
-                new.round = old.round;
-                new.is_caught_up = old.is_caught_up;
+                member_progress.round = previous_progress.round;
+                member_progress.is_caught_up = previous_progress.is_caught_up;
             }
         }
         for node in membership.suspended().keys() {
-            let since = previous.get(node).and_then(|old| old.suspended_since).unwrap_or(now);
+            let since = previous_members
+                .get(node)
+                .and_then(|previous_progress| previous_progress.suspended_since)
+                .unwrap_or(now);
             self.progress.entry(*node).or_default().suspended_since = Some(since);
         }
     }
@@ -521,11 +554,14 @@ impl MemberTracker {
         }
         let membership = cx.membership()?;
         let enrollment = cx.cluster_state.enrollment();
-        let ready = self.ready_learners(cx);
-        let arrived =
-            enrollment.admissions.keys().filter(|node| membership.is_voter(**node) || ready.contains(node));
-        let mut pairs = arrived.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
-        pairs.find_map(|(node, former)| self.retire(cx, former, node))
+        let ready_learners = self.ready_learners(cx);
+        let joined_nodes = enrollment
+            .admissions
+            .keys()
+            .filter(|node| membership.is_voter(**node) || ready_learners.contains(node));
+        let mut successions =
+            joined_nodes.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
+        successions.find_map(|(node, former)| self.retire(cx, former, node))
     }
 
     /// Returns the change that retires a silent member, and passes its vote to its successor.
@@ -557,8 +593,8 @@ impl MemberTracker {
 
 impl Part for MemberTracker {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        let hand_over = self.hand_over.map(|pending| pending.deadline);
-        self.next_review_at.into_iter().chain(hand_over).min()
+        let hand_over_deadline = self.hand_over.map(|pending| pending.deadline);
+        self.next_review_at.into_iter().chain(hand_over_deadline).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
@@ -573,8 +609,8 @@ impl Part for MemberTracker {
             if let Some(change) = change {
                 cx.handle_raft(raft::Input::Change { id: None, change });
             }
-            let steady = self.steady_members(cx);
-            review_enrollment(cx, &steady);
+            let steady_members = self.steady_members(cx);
+            review_enrollment(cx, &steady_members);
             self.plan_review(cx);
         }
     }
@@ -627,7 +663,9 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
     if cx.cluster_state.lists_suspended_members() {
         let is_voter = cx.is_voter(node);
         let listing = match cx.member_record(node) {
-            Some(known) => Listing { votes: known.votes || is_voter, ..known.clone() },
+            Some(member_record) => {
+                Listing { votes: member_record.votes || is_voter, ..member_record.clone() }
+            }
             // The disk of an initial member has the default token.
             None => Listing { address, token: Token::default(), votes: is_voter },
         };
@@ -642,8 +680,9 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
 fn invite_joiners(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
-    let awaited = listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node);
-    for to in awaited.collect::<Vec<NodeId>>() {
+    let unannounced_nodes =
+        listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node);
+    for to in unannounced_nodes.collect::<Vec<NodeId>>() {
         cx.send_address(to, cx.config.id, cx.config.address.clone());
     }
 }
@@ -657,8 +696,8 @@ fn append_vote_decisions(
 ) -> Result<(), Rejection> {
     let votes = role == ListedRole::Voter;
     for node in nodes {
-        if let Some(known) = cx.member_record(node) {
-            let listing = Listing { votes, ..known.clone() };
+        if let Some(member_record) = cx.member_record(node) {
+            let listing = Listing { votes, ..member_record.clone() };
             append_decision(cx, node, listing)?;
         }
     }
@@ -670,30 +709,32 @@ fn append_decision(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(
     if cx.has_applied_decisions() && cx.member_record(node) == Some(&listing) {
         return Ok(());
     }
-    let before = cx.last_index();
+    let previous_last_index = cx.last_index();
     let entry = seal_listing(cx.cluster_time(), node, listing);
     cx.handle_raft(raft::Input::Note(entry));
-    let last = cx.last_index();
-    if last == before {
+    let last_index = cx.last_index();
+    if last_index == previous_last_index {
         return Err(Rejection::Busy);
     }
-    cx.last_decision_index = last;
+    cx.last_decision_index = last_index;
     Ok(())
 }
 
 /// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
 /// whether a member votes.
-pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
+pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_record: &Listing) -> Listing {
     let membership = cx.membership();
     let votes = match cx.member_record(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
-        Some(known) if known.claimed_by().is_none() => known.votes && announced.votes,
-        Some(known) if cx.is_member(node) || is_suspended(cx, node) => known.votes,
+        Some(member_record) if member_record.claimed_by().is_none() => {
+            member_record.votes && announced_record.votes
+        }
+        Some(member_record) if cx.is_member(node) || is_suspended(cx, node) => member_record.votes,
         // An initial member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
-        Some(_) | None => announced.votes,
+        Some(_) | None => announced_record.votes,
     };
-    Listing { votes, ..announced.clone() }
+    Listing { votes, ..announced_record.clone() }
 }
 
 fn reply_handed_over(cx: &mut Context, id: RequestId) {

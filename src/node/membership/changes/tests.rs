@@ -574,7 +574,10 @@ fn demotion_outlasts_a_suspension_from_level_6() {
         change(&mut node, vec![Step::Demote(id(3))]);
         catch_up(&mut node);
         suspend_third(&mut node);
-        assert_eq!(listing_of(&node.core.cx, id(3), &listing(3, 5)), Listing { votes, ..listing(3, 5) });
+        assert_eq!(
+            member_record_for(&node.core.cx, id(3), &listing(3, 5)),
+            Listing { votes, ..listing(3, 5) }
+        );
     }
 }
 

@@ -40,9 +40,9 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct GossipState {
     /// Copy of SWIM's deadline. It is read far more often than it changes, and the original is behind a pointer.
-    due: Option<Instant>,
+    swim_deadline: Option<Instant>,
     /// Last time reported by the wall clock.
-    wall: Option<WallSeconds>,
+    wall_clock: Option<WallSeconds>,
     is_boot_durable: bool,
     /// Whether the node is about to stop.
     is_leaving: bool,
@@ -54,7 +54,7 @@ pub(in crate::node) struct GossipState {
 impl GossipState {
     /// Handles a new time of the wall clock.
     pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall: WallSeconds) {
-        self.wall = Some(wall);
+        self.wall_clock = Some(wall);
         self.handle(cx, swim::Input::WallClock(wall));
         self.begin_gossip(cx);
     }
@@ -70,7 +70,7 @@ impl GossipState {
         if cx.swim.is_some() || !self.is_boot_durable || self.is_leaving {
             return;
         }
-        let Some(wall) = self.wall else { return };
+        let Some(wall) = self.wall_clock else { return };
         let Some(address) = self.own_address.own_gossip_address(cx) else { return };
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
@@ -81,7 +81,7 @@ impl GossipState {
         let config = swim::Config { address, seeds, ..config };
         let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
-        self.due = swim.deadline();
+        self.swim_deadline = swim.deadline();
         cx.swim = Some(LibraryBox::new(swim));
         self.next_introduction_at = Some(cx.now);
     }
@@ -91,11 +91,11 @@ impl GossipState {
         if let swim::Input::Resolved { name, addresses } = &input
             && let Some(address) = self.own_address.on_resolved(cx, name, addresses)
         {
-            self.gossip_at(cx, address);
+            self.move_to_address(cx, address);
         }
         if let Some(swim) = &mut cx.swim {
             swim.handle(cx.now, input);
-            self.due = swim.deadline();
+            self.swim_deadline = swim.deadline();
         }
     }
 
@@ -109,11 +109,11 @@ impl GossipState {
         }
     }
 
-    fn gossip_at(&mut self, cx: &mut Context, address: SocketAddr) {
+    fn move_to_address(&mut self, cx: &mut Context, address: SocketAddr) {
         match &mut cx.swim {
             Some(swim) => {
                 swim.relocate(cx.now, address);
-                self.due = swim.deadline();
+                self.swim_deadline = swim.deadline();
             }
             None => self.begin_gossip(cx),
         }
@@ -122,14 +122,17 @@ impl GossipState {
 
 impl Part for GossipState {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        [self.due, self.next_introduction_at, self.own_address.deadline()].into_iter().flatten().min()
+        [self.swim_deadline, self.next_introduction_at, self.own_address.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         self.own_address.resolve_if_due(cx);
         if let Some(swim) = &mut cx.swim {
             swim.handle_timeout(cx.now);
-            self.due = swim.deadline();
+            self.swim_deadline = swim.deadline();
         }
         if self.next_introduction_at.is_some_and(|at| at <= cx.now) {
             let interval = cx.config.gossip.as_ref().map(|gossip| gossip.timing.heal_interval);
@@ -156,19 +159,19 @@ pub(in crate::node) fn has_left_gossip(cx: &Context) -> bool {
 
 pub(in crate::node) fn gossip_status(cx: &Context) -> Option<GossipStatus> {
     let swim = cx.swim.as_deref()?;
-    let now = cx.now.as_nanos() / NANOS_PER_SECOND;
-    let show = |member: swim::Member| GossipMember {
+    let now_seconds = cx.now.as_nanos() / NANOS_PER_SECOND;
+    let to_status = |member: swim::Member| GossipMember {
         node: member.record.id,
         address: member.record.address,
         state: member.state,
         epoch: member.record.epoch,
-        since: core::time::Duration::from_secs(now.saturating_sub(u64::from(member.since))),
+        since: core::time::Duration::from_secs(now_seconds.saturating_sub(u64::from(member.since))),
     };
-    let mut members: Vec<GossipMember> = swim.members().map(show).collect();
-    let total = members.len();
+    let mut members: Vec<GossipMember> = swim.members().map(to_status).collect();
+    let member_count = members.len();
     members.sort_unstable_by_key(|member| member.node);
     members.truncate(STATUS_MEMBERS_MAX);
-    Some(GossipStatus { lifecycle: swim.lifecycle(), health: swim.health(), total, members })
+    Some(GossipStatus { lifecycle: swim.lifecycle(), health: swim.health(), total: member_count, members })
 }
 
 impl Gossip {

@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Address at which others reach this node's gossip.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct OwnAddress {
-    current: Option<SocketAddr>,
+    current_address: Option<SocketAddr>,
     next_lookup_at: Option<Instant>,
 }
 
@@ -50,15 +50,15 @@ impl OwnAddress {
 
     /// Returns the address to advertise. Starts the search for it if it is unknown.
     pub(super) fn own_gossip_address(&mut self, cx: &mut Context) -> Option<SocketAddr> {
-        let configured = cx.config.gossip.as_ref()?.address;
-        if !configured.ip().is_unspecified() {
-            return Some(configured);
+        let configured_address = cx.config.gossip.as_ref()?.address;
+        if !configured_address.ip().is_unspecified() {
+            return Some(configured_address);
         }
-        if self.current.is_none() && self.next_lookup_at.is_none() {
+        if self.current_address.is_none() && self.next_lookup_at.is_none() {
             self.next_lookup_at = Some(cx.now);
             self.resolve_if_due(cx);
         }
-        self.current
+        self.current_address
     }
 
     pub(super) fn resolve_if_due(&mut self, cx: &mut Context) {
@@ -66,14 +66,14 @@ impl OwnAddress {
             return;
         }
         let Some(gossip) = &cx.config.gossip else { return };
-        let interval = if self.current.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
+        let interval = if self.current_address.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
         self.next_lookup_at = Some(cx.now + interval);
-        let resolve = |name| Output::Gossip(swim::Output::Resolve(name));
-        if self.current.is_none() {
+        let resolve_request = |name| Output::Gossip(swim::Output::Resolve(name));
+        if self.current_address.is_none() {
             // The transport has to know a peer to find the address from which this node reaches it.
-            cx.outputs.extend(gossip.seeds.iter().cloned().map(resolve));
+            cx.outputs.extend(gossip.seeds.iter().cloned().map(resolve_request));
         }
-        cx.outputs.extend(gossip.own_name(&cx.config.address).map(resolve));
+        cx.outputs.extend(gossip.own_name(&cx.config.address).map(resolve_request));
     }
 
     /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.
@@ -88,32 +88,33 @@ impl OwnAddress {
             return None;
         }
         let wildcard = gossip.wildcard();
-        let current = self.current;
+        let current_address = self.current_address;
         let is_wildcard = wildcard.as_ref() == Some(name);
         if !is_wildcard && gossip.own_name(&cx.config.address).as_ref() != Some(name) {
             return None;
         }
         let is_usable = |address: &&SocketAddr| {
-            if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reached_at(**address) }
+            if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reachable_at(**address) }
         };
-        let usable = addresses.iter().filter(is_usable).copied();
+        let usable_addresses = addresses.iter().filter(is_usable).copied();
         // A name with several addresses may list them in any order, so an address that is in use is kept. Otherwise
         // IPv4 is preferred, because members without IPv6 can reach it.
-        let best = usable.min_by_key(|address| (Some(*address) != current, address.is_ipv6()));
+        let best_address =
+            usable_addresses.min_by_key(|address| (Some(*address) != current_address, address.is_ipv6()));
         // A lookup that fails temporarily changes nothing.
-        let needs_transport_lookup = !is_wildcard && (current.is_none() || !addresses.is_empty());
-        if best.is_none() && needs_transport_lookup {
+        let needs_transport_lookup = !is_wildcard && (current_address.is_none() || !addresses.is_empty());
+        if best_address.is_none() && needs_transport_lookup {
             cx.outputs.extend(wildcard.map(|name| Output::Gossip(swim::Output::Resolve(name))));
         }
-        self.current = best.or(current);
-        best
+        self.current_address = best_address.or(current_address);
+        best_address
     }
 }
 
 impl Gossip {
-    /// Returns the name of `node` with the port of gossip.
-    fn own_name(&self, node: &PeerName) -> Option<PeerName> {
-        let (host, _) = node.as_str().rsplit_once(':')?;
+    /// Returns the name of `node_address` with the port of gossip.
+    fn own_name(&self, node_address: &PeerName) -> Option<PeerName> {
+        let (host, _) = node_address.as_str().rsplit_once(':')?;
         format!("{host}:{}", self.address.port()).parse().ok()
     }
 
@@ -124,9 +125,9 @@ impl Gossip {
 
     /// Checks whether others may reach this address of the node: it is no loopback address, and the node listens on
     /// its family.
-    fn is_reached_at(&self, address: SocketAddr) -> bool {
+    fn is_reachable_at(&self, address: SocketAddr) -> bool {
         let ip = address.ip();
-        let fits = self.address.is_ipv6() || ip.is_ipv4();
-        fits && !ip.is_loopback() && !ip.is_unspecified()
+        let is_family_supported = self.address.is_ipv6() || ip.is_ipv4();
+        is_family_supported && !ip.is_loopback() && !ip.is_unspecified()
     }
 }

@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::{MemberTracker, listing_of};
+use super::changes::{MemberTracker, member_record_for};
 use crate::application::state_machine::OtherRules;
 use crate::base::id::{LogIndex, NodeId, PeerName, Token};
 use crate::base::machine::Machine;
@@ -48,7 +48,7 @@ use crate::swim;
 /// Number of members that are dialled at a time to find the cluster.
 const DIALS_AT_ONCE: usize = 3;
 /// Interval between announcements, as a multiple of the longest election timeout.
-const INTERVAL_FACTOR: u32 = 2;
+const ANNOUNCEMENT_INTERVAL_FACTOR: u32 = 2;
 
 /// Progress of this node in joining its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -58,13 +58,13 @@ pub(in crate::node) struct JoinState {
     /// The node accepts a first snapshot only from this source.
     snapshot_source: Option<SnapshotSource>,
     /// ID from the last [`Notice::Prove`], which the next announcement repeats.
-    proves: Option<CallId>,
+    challenge_to_answer: Option<CallId>,
     /// Number of the last [`Notice::Prove`] that this node sent.
     last_challenge: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
     challenges: SortedMap<NodeId, CallId>,
     /// Number of members that were dialled so far to find the cluster.
-    dialled: usize,
+    dialled_count: usize,
     /// Members that have reported the removal of this node.
     removal_reported_by: BTreeSet<NodeId>,
 }
@@ -106,9 +106,9 @@ impl JoinState {
     }
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
-    fn consider_announcing(&mut self, cx: &Context) {
-        let interval = cx.election_timeout() * INTERVAL_FACTOR;
-        let wanted = match cx.formation.standing() {
+    fn update_announcement_schedule(&mut self, cx: &Context) {
+        let interval = cx.election_timeout() * ANNOUNCEMENT_INTERVAL_FACTOR;
+        let announce_at = match cx.formation.standing() {
             FormationState::Joining { .. } => Some(cx.now),
             FormationState::Formed(_) | FormationState::Joined { .. } => {
                 needs_announcement(cx).then(|| cx.now + interval)
@@ -119,15 +119,15 @@ impl JoinState {
             | FormationState::Removed => None,
         };
         // An announcement that is already scheduled keeps its time.
-        if wanted.is_none() || self.next_announcement_at.is_none() {
-            self.next_announcement_at = wanted;
+        if announce_at.is_none() || self.next_announcement_at.is_none() {
+            self.next_announcement_at = announce_at;
         }
     }
 
     /// Stops the announcements if a new connection has ended the need for them.
     pub(in crate::node) fn on_connected(&mut self, cx: &Context) {
         if self.next_announcement_at.is_some() {
-            self.consider_announcing(cx);
+            self.update_announcement_schedule(cx);
         }
     }
 
@@ -135,9 +135,9 @@ impl JoinState {
         if self.next_announcement_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        let interval = cx.election_timeout() * INTERVAL_FACTOR;
+        let interval = cx.election_timeout() * ANNOUNCEMENT_INTERVAL_FACTOR;
         self.next_announcement_at = Some(cx.now + interval);
-        let life = match cx.formation.standing() {
+        let disk_history = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
             FormationState::Joining { repairs: false, .. } => Life::New,
             FormationState::Fresh
@@ -147,7 +147,11 @@ impl JoinState {
             | FormationState::Damaged
             | FormationState::Removed => Life::Member,
         };
-        let message = PeerMessage::Announce { listing: cx.own_member_record(), life, proves: self.proves };
+        let message = PeerMessage::Announce {
+            listing: cx.own_member_record(),
+            life: disk_history,
+            proves: self.challenge_to_answer,
+        };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
         match leader {
             Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.own_member_record()),
@@ -156,10 +160,10 @@ impl JoinState {
                 if cx.links.connected().next().is_none() {
                     self.dial_gossip_members(cx);
                 }
-                let names: Vec<PeerName> = cx.links.connected().cloned().collect();
-                for name in names {
+                let connected_addresses: Vec<PeerName> = cx.links.connected().cloned().collect();
+                for name in connected_addresses {
                     // Each side must know the other's initial voters: a link can lead to another cluster of the same name.
-                    if life != Life::Member {
+                    if disk_history != Life::Member {
                         let greeting = PeerMessage::Formation(cx.formation.greeting());
                         cx.send_when_durable(Peer::Address(name.clone()), greeting, None);
                     }
@@ -167,22 +171,22 @@ impl JoinState {
                 }
             }
         }
-        self.consider_announcing(cx);
+        self.update_announcement_schedule(cx);
     }
 
     /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
     /// a current one may lead to the suspension of a member.
     pub(in crate::node) fn challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
-        let next = cx.call_id(self.last_challenge + 1);
+        let next_challenge = cx.call_id(self.last_challenge + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
-        let call = *self.challenges.entry(node).or_insert(next);
-        self.last_challenge = self.last_challenge.max(call.number);
-        cx.notify(node, token, Notice::Prove(call));
+        let challenge = *self.challenges.entry(node).or_insert(next_challenge);
+        self.last_challenge = self.last_challenge.max(challenge.number);
+        cx.notify(node, token, Notice::Prove(challenge));
     }
 
     /// Returns whether an announcement repeats the ID of this node's challenge.
-    pub(in crate::node) fn has_proved(&self, node: NodeId, proves: Option<CallId>) -> bool {
-        proves.is_some() && self.challenges.get(&node).copied() == proves
+    pub(in crate::node) fn has_proved(&self, node: NodeId, repeated_challenge: Option<CallId>) -> bool {
+        repeated_challenge.is_some() && self.challenges.get(&node).copied() == repeated_challenge
     }
 
     /// Handles the answer to an announcement.
@@ -193,12 +197,13 @@ impl JoinState {
                     cx.add_temporary_peer(leader, &address);
                 }
             }
-            Notice::Noted { begins } => {
-                self.snapshot_source = begins.map(|index_min| SnapshotSource { leader: from, index_min })
+            Notice::Noted { begins: first_index_min } => {
+                self.snapshot_source =
+                    first_index_min.map(|index_min| SnapshotSource { leader: from, index_min })
             }
-            Notice::Prove(call) if self.proves == Some(call) => {}
+            Notice::Prove(call) if self.challenge_to_answer == Some(call) => {}
             Notice::Prove(call) => {
-                self.proves = Some(call);
+                self.challenge_to_answer = Some(call);
                 self.next_announcement_at = self.next_announcement_at.map(|at| at.min(cx.now));
             }
             Notice::Refused(refusal) => {
@@ -219,18 +224,18 @@ impl JoinState {
             return cx.formation.handle(cx.now, formation::Input::Refused(refusal));
         };
         let membership = raft.membership();
-        let own = cx.config.id;
-        let is_in_log = raft.is_removal_in_log();
+        let own_id = cx.config.id;
+        let is_removal_in_log = raft.is_removal_in_log();
         let removal_reported_by = &mut self.removal_reported_by;
-        if from != own {
+        if from != own_id {
             removal_reported_by.insert(from);
         }
         removal_reported_by.retain(|node| membership.is_voter(*node));
-        let mut confirming = removal_reported_by.clone();
-        if is_in_log {
-            confirming.insert(own);
+        let mut confirming_voters = removal_reported_by.clone();
+        if is_removal_in_log {
+            confirming_voters.insert(own_id);
         }
-        if membership.is_quorum(&confirming) {
+        if membership.is_quorum(&confirming_voters) {
             cx.formation.handle(cx.now, formation::Input::PutOut);
         }
     }
@@ -238,21 +243,22 @@ impl JoinState {
     /// Updates links and announcements after a change of the membership or the directory.
     pub(in crate::node) fn update_links_and_announcements(&mut self, cx: &mut Context) {
         cx.update_links();
-        self.consider_announcing(cx);
+        self.update_announcement_schedule(cx);
     }
 
     /// Dials some live members to ask them for the leader. Called when this node has no connections.
     fn dial_gossip_members(&mut self, cx: &mut Context) {
         let Some(swim) = cx.swim.as_deref() else { return };
         let is_live_peer = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
-        let live: Vec<NodeId> = swim.members().filter(is_live_peer).map(|member| member.record.id).collect();
-        for turn in 0..live.len().min(DIALS_AT_ONCE) {
-            let node = live[(self.dialled + turn) % live.len()];
+        let live_peers: Vec<NodeId> =
+            swim.members().filter(is_live_peer).map(|member| member.record.id).collect();
+        for dial_number in 0..live_peers.len().min(DIALS_AT_ONCE) {
+            let node = live_peers[(self.dialled_count + dial_number) % live_peers.len()];
             if let Some(address) = cx.gossiped_address(node) {
                 cx.add_temporary_peer(node, &address);
             }
         }
-        self.dialled += DIALS_AT_ONCE;
+        self.dialled_count += DIALS_AT_ONCE;
     }
 }
 
@@ -272,7 +278,7 @@ impl Part for JoinState {
 
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         self.challenges.clear();
-        self.consider_announcing(cx);
+        self.update_announcement_schedule(cx);
     }
 
     fn handle_membership(&mut self, cx: &mut Context) {
@@ -292,7 +298,7 @@ fn needs_announcement(cx: &Context) -> bool {
 
 /// Returns the leader, unless this node has no connection to it. A node may hear a leader whose new address it has missed.
 fn reached_leader(cx: &Context) -> Option<NodeId> {
-    cx.leader().filter(|leader| *leader == cx.config.id || cx.links.reached_at(*leader).is_some())
+    cx.leader().filter(|leader| *leader == cx.config.id || cx.links.connected_address_of(*leader).is_some())
 }
 
 /// Answers the announcement of a node. Returns `true` instead if this node leads, and so has to take the [next step](next_join_step).
@@ -321,18 +327,18 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
 /// of the leader.
 fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let raft = cx.raft.as_ref().expect("only a member handles an announcement");
-    let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
+    let other_members = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
     let has_moved = |node: NodeId, address: &PeerName| {
         cx.member_record(node).is_none_or(|listing| listing.address != *address)
     };
-    let is_new = has_moved(from, &address);
+    let has_sender_moved = has_moved(from, &address);
     let mut introductions = Vec::new();
-    for node in others {
-        let Some(reached_at) = cx.links.reached_at(node) else { continue };
-        if has_moved(node, reached_at) {
-            introductions.push(NewAddress { to: from, node, address: reached_at.clone() });
+    for node in other_members {
+        let Some(connected_address) = cx.links.connected_address_of(node) else { continue };
+        if has_moved(node, connected_address) {
+            introductions.push(NewAddress { to: from, node, address: connected_address.clone() });
         }
-        if is_new {
+        if has_sender_moved {
             introductions.push(NewAddress { to: node, node: from, address: address.clone() });
         }
     }
@@ -352,56 +358,56 @@ pub(in crate::node) fn next_join_step(
     tracker: &MemberTracker,
     from: NodeId,
     listing: &Listing,
-    life: Life,
+    disk_history: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
     if !cx.has_applied_decisions() {
         return JoinStep::Nothing;
     }
     let Some(raft) = &cx.raft else { return JoinStep::Nothing };
-    let own = cx.config.id;
+    let own_id = cx.config.id;
     let membership = raft.membership();
-    let known = cx.member_record(from);
-    let listing = listing_of(cx, from, listing);
+    let recorded_listing = cx.member_record(from);
+    let listing = member_record_for(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
-        if is_suspended && life != Life::Damaged {
-            return JoinStep::Refuse(Refusal::OtherDisk { peer: own });
+        if is_suspended && disk_history != Life::Damaged {
+            return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
         }
-        if life == Life::Member {
+        if disk_history == Life::Member {
             // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
             let reason = "this node has the log of another cluster: empty its data directory".to_owned();
-            return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
+            return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
         }
         match compatibility {
             // The node announces itself again.
             None => return JoinStep::Nothing,
             Some(Err(error)) => {
-                return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() });
+                return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() });
             }
             Some(Ok(())) => {}
         }
-        let add = Change::one(Step::AddLearner(from));
-        return match raft.check_change(&add) {
-            Ok(_) if known == Some(&listing) => JoinStep::Change(add),
+        let add_learner = Change::one(Step::AddLearner(from));
+        return match raft.check_change(&add_learner) {
+            Ok(_) if recorded_listing == Some(&listing) => JoinStep::Change(add_learner),
             Ok(_) => JoinStep::List(listing),
             Err(ChangeError::UnderWay) => JoinStep::Nothing,
             Err(ChangeError::TooSoon(_)) => JoinStep::HandOver,
-            Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
+            Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
         };
     }
-    let expected = match known {
+    let expected_token = match recorded_listing {
         Some(member_record) => member_record.claimed_by(),
         // An initial member that is not listed yet has the default token.
         None => Some(Token::default()),
     };
-    if expected.is_some_and(|expected| expected != listing.token) {
-        return join_step_for_other_disk(cx, raft, tracker, from, life);
+    if expected_token.is_some_and(|expected_token| expected_token != listing.token) {
+        return join_step_for_other_disk(cx, raft, tracker, from, disk_history);
     }
-    if known != Some(&listing) {
+    if recorded_listing != Some(&listing) {
         return JoinStep::List(listing);
     }
-    if life == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
+    if disk_history == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
 }
 
 /// Selects the step for a node that has the ID of a member, but another disk.
@@ -410,27 +416,27 @@ fn join_step_for_other_disk(
     raft: &raft::Raft,
     tracker: &MemberTracker,
     from: NodeId,
-    life: Life,
+    disk_history: Life,
 ) -> JoinStep {
-    let own = cx.config.id;
+    let own_id = cx.config.id;
     let suspend = Change::one(Step::Suspend(from));
-    if life != Life::Damaged {
-        return JoinStep::Refuse(Refusal::OtherDisk { peer: own });
+    if disk_history != Life::Damaged {
+        return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
     }
-    let mut active = tracker.active_members(cx);
-    active.remove(&from);
-    if !raft.membership().is_quorum(&active) {
+    let mut active_peers = tracker.active_members(cx);
+    active_peers.remove(&from);
+    if !raft.membership().is_quorum(&active_peers) {
         let reason = "without this node, the live voters do not form a quorum".to_owned();
-        return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
+        return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
     }
-    let acknowledging_peers = &active & &tracker.acknowledging_members(cx);
+    let acknowledging_peers = &active_peers & &tracker.acknowledging_members(cx);
     if !raft.membership().is_quorum(&acknowledging_peers) {
         return JoinStep::Nothing;
     }
     match raft.check_change(&suspend) {
         Ok(_) => JoinStep::Suspend,
         Err(ChangeError::UnderWay) => JoinStep::Nothing,
-        Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
+        Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
     }
 }
 

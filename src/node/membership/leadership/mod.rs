@@ -58,7 +58,7 @@ use crate::node::{Event, Unfitness};
 use crate::raft::{self, BIRTH, Role, SoftState};
 
 /// Consecutive reviews in which a voter must outrank a leader that cannot serve.
-const REVIEWS_IF_UNABLE: u32 = 2;
+const REVIEWS_IF_UNABLE_TO_SERVE: u32 = 2;
 /// Consecutive reviews in which a voter must outrank a slow leader.
 const REVIEWS_IF_SLOW: u32 = 4;
 /// Consecutive reviews in which a voter must outrank a leader that misses a member.
@@ -81,9 +81,9 @@ pub(in crate::node) struct Leadership {
     /// Whether this node leads or is a candidate, so that a probation follows if it loses.
     is_contending: bool,
     /// Number of consecutive reviews in which each voter has outranked this leader.
-    rivals: SortedMap<NodeId, u32>,
+    reviews_by_rival: SortedMap<NodeId, u32>,
     /// Transfers that this leader has begun in its term. Each one blocks commands until it fails.
-    attempts: u32,
+    transfer_attempts: u32,
     probation: Probation,
 }
 
@@ -102,7 +102,7 @@ struct Probation {
 
 impl Leadership {
     pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
-        self.deadline(cx).is_some_and(|due| due <= cx.now)
+        self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
 
     /// Returns whether this node lets its election timeout pass. It then forgets its leader, and campaigns at the next one.
@@ -117,16 +117,16 @@ impl Leadership {
 
     /// Returns whether this leader is about to resign.
     pub(in crate::node) fn has_rival(&self) -> bool {
-        !self.rivals.is_empty()
+        !self.reviews_by_rival.is_empty()
     }
 
-    /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued` commands wait here.
+    /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued_commands` commands wait here.
     pub(in crate::node) fn review(
         &mut self,
         cx: &mut Context,
         tracker: &MemberTracker,
-        measured: Fitness,
-        queued: usize,
+        measured_fitness: Fitness,
+        queued_commands: usize,
     ) {
         self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.expire_fitness(cx.now);
@@ -134,62 +134,73 @@ impl Leadership {
         let may_take_over = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.priority > 0;
         self.reach.review(cx, has_priority, may_take_over);
-        let own = if is_on_probation {
-            Fitness { last_delay: self.probation.delay, ..measured }
+        let own_fitness = if is_on_probation {
+            Fitness { last_delay: self.probation.delay, ..measured_fitness }
         } else if self.reach.is_below_leader(cx) {
-            measured
+            measured_fitness
         } else {
-            Fitness { priority: self.priority, ..measured }
+            Fitness { priority: self.priority, ..measured_fitness }
         };
         if cx.leads() {
-            cx.record_fitness(cx.config.id, own);
-            self.consider_resigning(cx, tracker, own, queued);
+            cx.record_fitness(cx.config.id, own_fitness);
+            self.consider_resigning(cx, tracker, own_fitness, queued_commands);
         } else {
-            self.report(cx, own);
+            self.report(cx, own_fitness);
         }
         cx.reports.caught_up_at = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
     }
 
     /// Tells the leader, and all voters if they have to know of this node's priority.
-    fn report(&mut self, cx: &mut Context, own: Fitness) {
-        let others = other_voters(cx);
+    fn report(&mut self, cx: &mut Context, own_fitness: Fitness) {
+        let other_voter_ids = other_voters(cx);
         let leader = cx.leader();
         let timing = &cx.config.timing;
         // Only a leader has commands that wait.
         let queued_commands = 0;
-        let goes_first = |node: &NodeId| {
-            Some(*node) != leader && cx.fitness_of(*node).outranks(&own, timing, queued_commands)
+        let should_campaign_first = |node: &NodeId| {
+            Some(*node) != leader && cx.fitness_of(*node).outranks(&own_fitness, timing, queued_commands)
         };
-        self.should_defer = own.unfitness(timing, queued_commands).is_some() || others.iter().any(goes_first);
-        for node in others {
-            let is_concerned = self.priority > 0 || Some(node) == leader;
-            if is_concerned && cx.can_send() && !cx.links.has_lost(node) {
-                cx.send_to(node, PeerMessage::Fitness(own));
+        self.should_defer = own_fitness.unfitness(timing, queued_commands).is_some()
+            || other_voter_ids.iter().any(should_campaign_first);
+        for node in other_voter_ids {
+            let is_recipient = self.priority > 0 || Some(node) == leader;
+            if is_recipient && cx.can_send() && !cx.links.has_lost(node) {
+                cx.send_to(node, PeerMessage::Fitness(own_fitness));
             }
         }
     }
 
-    fn consider_resigning(&mut self, cx: &mut Context, tracker: &MemberTracker, own: Fitness, queued: usize) {
+    fn consider_resigning(
+        &mut self,
+        cx: &mut Context,
+        tracker: &MemberTracker,
+        own_fitness: Fitness,
+        queued_commands: usize,
+    ) {
         let timing = &cx.config.timing;
         let successors = tracker.caught_up_successors(cx);
         let reaches_more = |node: NodeId| {
-            self.reach.is_exceeded_by(node) && cx.fitness_of(node).is_match_for(&own, timing, queued)
+            self.reach.is_exceeded_by(node)
+                && cx.fitness_of(node).is_match_for(&own_fitness, timing, queued_commands)
         };
         let is_cut_off = successors.iter().any(|node| reaches_more(*node));
         let is_rival = |node: &&NodeId| {
             if is_cut_off {
                 reaches_more(**node)
             } else {
-                cx.fitness_of(**node).outranks(&own, timing, queued)
+                cx.fitness_of(**node).outranks(&own_fitness, timing, queued_commands)
             }
         };
         let rivals = successors.iter().filter(is_rival);
-        let count = |node: &NodeId| self.rivals.get(node).map_or(1, |reviews| reviews.saturating_add(1));
-        self.rivals = rivals.map(|node| (*node, count(node))).collect();
-        let own_unfitness = own.unfitness(timing, queued);
+        let next_review_count =
+            |node: &NodeId| self.reviews_by_rival.get(node).map_or(1, |reviews| reviews.saturating_add(1));
+        self.reviews_by_rival = rivals.map(|node| (*node, next_review_count(node))).collect();
+        let own_unfitness = own_fitness.unfitness(timing, queued_commands);
         let unfitness = own_unfitness.or(is_cut_off.then_some(Unfitness::CutOff));
         let base_reviews = match unfitness {
-            Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => REVIEWS_IF_UNABLE,
+            Some(Unfitness::DiskFull | Unfitness::LacksState | Unfitness::Diverged) => {
+                REVIEWS_IF_UNABLE_TO_SERVE
+            }
             Some(Unfitness::Behind | Unfitness::DiskSlow) => REVIEWS_IF_SLOW,
             Some(Unfitness::CutOff) => REVIEWS_IF_CUT_OFF,
             None => REVIEWS_IF_FIT,
@@ -197,22 +208,24 @@ impl Leadership {
             Some(Unfitness::ShuttingDown) => return,
         };
         // Each failed transfer doubles the wait.
-        let needed = base_reviews << self.attempts.min(DOUBLINGS_MAX);
-        let has_lasted = |node: &NodeId| self.rivals.get(node).is_some_and(|reviews| *reviews >= needed);
-        let Some(to) = successors.into_iter().find(has_lasted) else { return };
+        let required_reviews = base_reviews << self.transfer_attempts.min(DOUBLINGS_MAX);
+        let has_outranked_long_enough = |node: &NodeId| {
+            self.reviews_by_rival.get(node).is_some_and(|reviews| *reviews >= required_reviews)
+        };
+        let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
         // An older report may be that of an earlier process. A fit leader can wait for the next one.
-        if own_unfitness.is_none() && !cx.has_just_reported(to) {
+        if own_unfitness.is_none() && !cx.has_just_reported(successor) {
             return;
         }
-        self.rivals.clear();
-        self.attempts = self.attempts.saturating_add(1);
-        let is_slow = own_unfitness.is_some() && own.obstacle.is_none();
-        self.probation.delay = if is_slow { own.delay(queued) } else { Duration::ZERO };
+        self.reviews_by_rival.clear();
+        self.transfer_attempts = self.transfer_attempts.saturating_add(1);
+        let is_slow = own_unfitness.is_some() && own_fitness.obstacle.is_none();
+        self.probation.delay = if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
         // To yield to a higher priority is no failure.
         self.is_contending = unfitness.is_some();
-        cx.event(Event::Resigning { to, unfitness });
-        cx.handle_raft(raft::Input::HandOver(to));
+        cx.event(Event::Resigning { to: successor, unfitness });
+        cx.handle_raft(raft::Input::HandOver(successor));
     }
 }
 
@@ -228,12 +241,12 @@ impl Probation {
 
 impl Part for Leadership {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let members = cx.membership()?;
-        if !members.contains(cx.config.id) {
+        let membership = cx.membership()?;
+        if !membership.contains(cx.config.id) {
             return None;
         }
         // Counting the voters is much cheaper than merging all members, and this runs after each step.
-        let has_others = members.voters().len() > 1 || members.members().nth(1).is_some();
+        let has_others = membership.voters().len() > 1 || membership.members().nth(1).is_some();
         has_others.then_some(self.next_review_at)
     }
 
@@ -258,8 +271,8 @@ impl Part for Leadership {
             self.probation.begin(cx);
         }
         self.is_contending = is_contending;
-        self.rivals.clear();
-        self.attempts = 0;
+        self.reviews_by_rival.clear();
+        self.transfer_attempts = 0;
         if soft_state.leader.is_some() {
             self.next_review_at = cx.now;
         }

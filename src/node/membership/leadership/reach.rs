@@ -16,7 +16,7 @@ use crate::node::health::readiness::send_probe;
 use crate::node::protocol::message::PeerMessage;
 
 /// Time for which an answer or a report counts, in longest election timeouts.
-const VALID_FACTOR: u32 = 2;
+const VALIDITY_FACTOR: u32 = 2;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reach {
@@ -50,7 +50,7 @@ impl Reach {
     /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
     /// `may_take_over`.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
-        self.last_response_at.retain(|_, at| cx.now < *at + validity(cx));
+        self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + validity(cx));
         self.reports.retain(|_, report| cx.now < report.received_at + validity(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
@@ -100,12 +100,16 @@ impl Reach {
     fn measure(&mut self, cx: &mut Context) {
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();
         for node in members {
-            let answered = self.last_response_at.get(&node);
+            let last_response_at = self.last_response_at.get(&node);
             let is_lost = cx.links.has_lost(node);
-            if is_lost || answered.is_none() {
+            if is_lost || last_response_at.is_none() {
                 self.unreached.insert(node);
             }
-            if !is_lost && answered.is_none_or(|at| *at + cx.config.timing.election_timeout.start <= cx.now) {
+            if !is_lost
+                && last_response_at.is_none_or(|responded_at| {
+                    *responded_at + cx.config.timing.election_timeout.start <= cx.now
+                })
+            {
                 send_probe(cx, node);
             }
         }
@@ -120,5 +124,5 @@ pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
 
 /// Returns the time for which an answer or a report counts.
 fn validity(cx: &Context) -> Duration {
-    cx.election_timeout() * VALID_FACTOR
+    cx.election_timeout() * VALIDITY_FACTOR
 }

@@ -49,10 +49,10 @@ pub(in crate::node) struct Lineages {
     /// Lineage of the senders of messages without a lineage of their own, as the driver has announced it.
     pub(in crate::node) announced_lineage: Option<Lineage>,
     /// Links that are up, and have not shown the lineage of this node yet.
-    unconfirmed: BTreeSet<PeerName>,
+    unconfirmed_links: BTreeSet<PeerName>,
     next_greeting_at: Instant,
     /// Nodes of other lineages.
-    foreign: SortedMap<NodeId, ForeignLineage>,
+    foreign_nodes: SortedMap<NodeId, ForeignLineage>,
     /// Time before which this leader does not propose a lineage again.
     next_proposal_at: Instant,
 }
@@ -99,10 +99,10 @@ impl Lineages {
     pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, name: &PeerName) {
         if !cx.can_send() {
             self.next_greeting_at = cx.now;
-        } else if self.unconfirmed.is_empty() {
+        } else if self.unconfirmed_links.is_empty() {
             self.next_greeting_at = cx.now + cx.election_timeout();
         }
-        self.unconfirmed.insert(name.clone());
+        self.unconfirmed_links.insert(name.clone());
         send_greeting(cx, name);
     }
 
@@ -119,9 +119,9 @@ impl Lineages {
 
         let senders_lineage = lineage_in_greeting.or(lineage).or(self.announced_lineage);
         if let Some(peer_lineage) = senders_lineage
-            && let Some(own) = cx.lineage()
+            && let Some(own_lineage) = cx.lineage()
         {
-            return if peer_lineage == own { Source::Own } else { Source::Foreign };
+            return if peer_lineage == own_lineage { Source::Own } else { Source::Foreign };
         }
         let needs_confirmation = cx.is_joining_lineage() || self.is_known_as_foreign(cx, from);
         if needs_confirmation && !self.has_confirmed_link(cx, from) {
@@ -133,12 +133,12 @@ impl Lineages {
 
     /// Checks whether a link to a node has shown the lineage of this node.
     fn has_confirmed_link(&self, cx: &Context, node: NodeId) -> bool {
-        cx.links.reaching(node).any(|name| !self.unconfirmed.contains(name))
+        cx.links.reaching(node).any(|name| !self.unconfirmed_links.contains(name))
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
     pub(in crate::node) fn is_known_as_foreign(&self, cx: &Context, node: NodeId) -> bool {
-        self.foreign.get(&node).is_some_and(|foreign| cx.now < foreign.expires_at)
+        self.foreign_nodes.get(&node).is_some_and(|foreign| cx.now < foreign.expires_at)
     }
 
     pub(in crate::node) fn handle_greeting(
@@ -147,41 +147,41 @@ impl Lineages {
         from: NodeId,
         greeting: &Greeting,
     ) -> GreetingOutcome {
-        let Some(own) = cx.lineage() else { return GreetingOutcome::Nothing };
+        let Some(own_lineage) = cx.lineage() else { return GreetingOutcome::Nothing };
         if cx.is_name_revoked(from) {
             // An operator may have revoked a lost member. After a restore, only an answer stops that node.
-            let is_left_behind = greeting.lineage != own && own.continues(&greeting.lineage);
+            let is_left_behind = greeting.lineage != own_lineage && own_lineage.continues(&greeting.lineage);
             if is_left_behind && !greeting.is_response {
-                answer(cx, from, greeting);
+                answer_greeting(cx, from, greeting);
             }
             return GreetingOutcome::Nothing;
         }
-        let is_own = greeting.lineage == own;
+        let has_own_lineage = greeting.lineage == own_lineage;
         let link = &greeting.dialed;
-        let is_at_link = greeting.is_response && cx.links.node_at(link) == Some(from);
-        if is_at_link {
-            let has_changed = cx.links.set_foreign(link, !is_own);
+        let is_response_at_link = greeting.is_response && cx.links.node_at(link) == Some(from);
+        if is_response_at_link {
+            let has_changed = cx.links.set_foreign(link, !has_own_lineage);
             if has_changed {
                 cx.update_links();
             }
         }
-        if !is_own {
+        if !has_own_lineage {
             self.record_foreign(cx, from, greeting);
         } else if self.is_known_as_foreign(cx, from) {
             // Nothing else shows which of the two nodes with this ID is to be dialled.
             cx.add_temporary_peer(from, &greeting.address);
         }
         if !greeting.is_response {
-            answer(cx, from, greeting);
+            answer_greeting(cx, from, greeting);
         }
-        if is_own && is_at_link {
-            self.unconfirmed.remove(link);
+        if has_own_lineage && is_response_at_link {
+            self.unconfirmed_links.remove(link);
             GreetingOutcome::SameLineage
-        } else if is_own {
+        } else if has_own_lineage {
             GreetingOutcome::Nothing
-        } else if greeting.lineage.continues(&own) {
-            GreetingOutcome::LaterGeneration { answered_at: is_at_link.then(|| link.clone()) }
-        } else if greeting.lineage.cluster() != own.cluster() && is_claim(cx, from, greeting) {
+        } else if greeting.lineage.continues(&own_lineage) {
+            GreetingOutcome::LaterGeneration { answered_at: is_response_at_link.then(|| link.clone()) }
+        } else if greeting.lineage.cluster() != own_lineage.cluster() && is_claim(cx, from, greeting) {
             GreetingOutcome::Claimed
         } else {
             GreetingOutcome::Nothing
@@ -189,9 +189,9 @@ impl Lineages {
     }
 
     fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
-        self.foreign.retain(|_, foreign| cx.now < foreign.expires_at);
-        if self.foreign.len() < NODES_MAX || self.foreign.contains_key(&from) {
-            self.foreign
+        self.foreign_nodes.retain(|_, foreign| cx.now < foreign.expires_at);
+        if self.foreign_nodes.len() < NODES_MAX || self.foreign_nodes.contains_key(&from) {
+            self.foreign_nodes
                 .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
         }
         // Clusters with different initial voters compare their ages, which needs a link in each direction.
@@ -216,10 +216,12 @@ impl Lineages {
     /// Returns the problem about the first foreign node whose lineage has this relation to that of this node.
     fn foreign_node_problem(&self, cx: &Context, relation: Relation) -> Option<Problem> {
         let relation_of = |lineage: &Lineage| {
-            let is_independent = cx.lineage().is_some_and(|own| lineage.is_independent_of(&own));
+            let is_independent =
+                cx.lineage().is_some_and(|own_lineage| lineage.is_independent_of(&own_lineage));
             if is_independent { Relation::Independent } else { Relation::Related }
         };
-        let mut unexpired_nodes = self.foreign.iter().filter(|(_, foreign)| cx.now < foreign.expires_at);
+        let mut unexpired_nodes =
+            self.foreign_nodes.iter().filter(|(_, foreign)| cx.now < foreign.expires_at);
         let (node, foreign) =
             unexpired_nodes.find(|(_, foreign)| relation_of(&foreign.lineage) == relation)?;
         Some(Problem::OtherCluster { node: *node, lineage: Some(foreign.lineage) })
@@ -229,14 +231,14 @@ impl Lineages {
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         if cx.lineage().is_some() {
-            (!self.unconfirmed.is_empty() && cx.can_send()).then_some(self.next_greeting_at)
+            (!self.unconfirmed_links.is_empty() && cx.can_send()).then_some(self.next_greeting_at)
         } else {
             (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.next_proposal_at)
         }
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|at| cx.now < at) {
+        if self.deadline(cx).is_none_or(|due_at| cx.now < due_at) {
             return;
         }
         if cx.lineage().is_none() {
@@ -245,8 +247,8 @@ impl Part for Lineages {
             return cx.handle_raft(raft::Input::Note(entry));
         }
         self.next_greeting_at = cx.now + cx.election_timeout();
-        self.unconfirmed.retain(|name| cx.links.node_at(name).is_some());
-        for name in &self.unconfirmed {
+        self.unconfirmed_links.retain(|name| cx.links.node_at(name).is_some());
+        for name in &self.unconfirmed_links {
             send_greeting(cx, name);
         }
     }
@@ -268,17 +270,17 @@ pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
 /// Greets the node at a link that is up.
 pub(super) fn send_greeting(cx: &mut Context, name: &PeerName) {
     let node = cx.links.node_at(name).expect("only a link that is up is greeted");
-    send(cx, node, name, None);
+    send_greeting_over(cx, node, name, None);
 }
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.
-fn answer(cx: &mut Context, to: NodeId, greeting: &Greeting) {
+fn answer_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
     for link in cx.links.leading_to(to).cloned().collect::<Vec<PeerName>>() {
-        send(cx, to, &link, Some(greeting));
+        send_greeting_over(cx, to, &link, Some(greeting));
     }
 }
 
-fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Greeting>) {
+fn send_greeting_over(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Greeting>) {
     let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
         lineage,
@@ -298,10 +300,11 @@ fn send(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Gree
 /// Checks whether a greeting may come from the cluster of which this one is a second bootstrap.
 fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
     let counts_this_node = greeting.knows_recipient && !cx.was_removed(from);
-    let is_own_unrestored = cx.cluster_state.descent().is_some_and(|own| own.origin != Origin::Restore);
+    let is_this_cluster_unrestored =
+        cx.cluster_state.descent().is_some_and(|own_lineage| own_lineage.origin != Origin::Restore);
     let has_same_bootstrap = greeting.origin == Origin::Bootstrap
         && greeting.initial_voters.as_ref() == cx.formation.standing().cluster();
-    counts_this_node && is_own_unrestored && has_same_bootstrap
+    counts_this_node && is_this_cluster_unrestored && has_same_bootstrap
 }
 
 /// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that

@@ -63,7 +63,7 @@ pub(in crate::node) struct OtherClusters {
     /// Leaders that this node has heard within the last election timeout, and does not know.
     unknown_leaders: SortedMap<NodeId, Observation>,
     /// What this node's leader has reported about a cluster with other initial voters.
-    reported: Option<OlderClusterReport>,
+    older_cluster_report: Option<OlderClusterReport>,
     /// Earliest time at which this leader repeats such a report.
     next_report_at: Instant,
 }
@@ -233,7 +233,8 @@ impl OtherClusters {
         node: NodeId,
         token: Token,
     ) -> Result<(), Refusal> {
-        if matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Joining(disk)) if *disk == token) {
+        if matches!(self.foreign_nodes.get(&node), Some(ForeignNode::Joining(joining_token)) if *joining_token == token)
+        {
             let reason = "this node has begun to join another cluster of the same name: correct its peers, and join with a new directory and ID";
             return Err(Refusal::NotTakenIn { peer: cx.config.id, reason: reason.to_owned() });
         }
@@ -258,31 +259,31 @@ impl OtherClusters {
         }
         if self.is_of_older_cluster(from) {
             // The observation continues, and so repeats the verdict.
-            self.is_unknown_member(cx, from, message);
+            self.screen_unknown_member(cx, from, message);
             return true;
         }
-        self.is_foreign(from, cx.now) || self.is_unknown_member(cx, from, message)
+        self.is_foreign(from, cx.now) || self.screen_unknown_member(cx, from, message)
     }
 
     /// Returns whether the sender acts as a member of this cluster but has never been one. If it acts as the leader, this
     /// begins or continues its observation.
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
-    fn is_unknown_member(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
+    fn screen_unknown_member(&mut self, cx: &mut Context, from: NodeId, message: &PeerMessage) -> bool {
         let Some(raft) = &cx.raft else { return false };
         let PeerMessage::Raft(message) = message else { return false };
-        let own = cx.config.id;
+        let own_id = cx.config.id;
         let membership = raft.membership();
         if membership.has_known(from) {
             return false;
         }
-        let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
-        let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
-        let acts_as_own_leader = is_leader && message.to == own;
-        if knows_all && acts_as_own_leader && raft::is_well_formed(message) {
+        let knows_all_members = raft.has_committed_in_its_term() || membership.members().eq([own_id]);
+        let is_message_of_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
+        let acts_as_own_leader = is_message_of_leader && message.to == own_id;
+        if knows_all_members && acts_as_own_leader && raft::is_well_formed(message) {
             self.observe_unknown_leader(cx, from);
         }
-        knows_all
+        knows_all_members
     }
 
     fn observe_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
@@ -290,15 +291,15 @@ impl OtherClusters {
         if self.unknown_leaders.len() >= NODES_MAX && !self.unknown_leaders.contains_key(&from) {
             return;
         }
-        let new = Observation {
+        let new_observation = Observation {
             ends_at: cx.now + cx.election_timeout() * OBSERVATION_FACTOR,
             last_message_at: cx.now,
         };
-        let observation = self.unknown_leaders.entry(from).or_insert(new);
+        let observation = self.unknown_leaders.entry(from).or_insert(new_observation);
         observation.last_message_at = cx.now;
         if !cx.raft.as_ref().is_some_and(raft::Raft::has_committed_in_its_term) {
             // The rest of the log may add the sender as a member.
-            *observation = new;
+            *observation = new_observation;
         } else if observation.ends_at <= cx.now {
             observation.ends_at = cx.now + NOTICE_TTL / 2;
             self.record_foreign_node(cx, from, ForeignNode::Older);
@@ -327,16 +328,17 @@ impl OtherClusters {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        older: NodeId,
+        older_cluster_node: NodeId,
         is_final: bool,
     ) {
         if cx.leader() != Some(from) {
             return;
         }
         if !is_final {
-            self.reported = Some(OlderClusterReport { node: older, expires_at: cx.now + NOTICE_TTL });
-        } else if cx.membership().is_some_and(|members| !members.has_known(older)) {
-            self.record_foreign_node(cx, older, ForeignNode::Older);
+            self.older_cluster_report =
+                Some(OlderClusterReport { node: older_cluster_node, expires_at: cx.now + NOTICE_TTL });
+        } else if cx.membership().is_some_and(|membership| !membership.has_known(older_cluster_node)) {
+            self.record_foreign_node(cx, older_cluster_node, ForeignNode::Older);
         }
     }
 
@@ -364,19 +366,24 @@ impl OtherClusters {
         if self.foreign_nodes.len() >= NODES_MAX && !self.foreign_nodes.contains_key(&from) {
             return;
         }
-        let before = self.two_clusters(cx);
+        let previous_refusal = self.split_brain_refusal(cx);
         self.foreign_nodes.insert(from, foreign_node);
-        if let Some(refusal) = self.two_clusters(cx)
-            && before.as_ref() != Some(&refusal)
+        if let Some(refusal) = self.split_brain_refusal(cx)
+            && previous_refusal.as_ref() != Some(&refusal)
         {
             cx.event(Event::FormationRefused(refusal));
         }
     }
 
     /// Records for how long another cluster has had a leader, as reported by that leader.
-    pub(in crate::node) fn handle_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+    pub(in crate::node) fn handle_cluster_age(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        cluster_age: ClusterTime,
+    ) {
         let had_won_tie = self.wins_tie(cx, from);
-        self.record_cluster_age(cx, from, time);
+        self.record_cluster_age(cx, from, cluster_age);
         if had_won_tie && !self.wins_tie(cx, from) {
             // This withdraws the report. Otherwise both clusters could yield.
             send_cluster_age(cx, from);
@@ -391,11 +398,11 @@ impl OtherClusters {
         }
     }
 
-    fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, time: ClusterTime) {
+    fn record_cluster_age(&mut self, cx: &mut Context, from: NodeId, cluster_age: ClusterTime) {
         if let Some(ForeignNode::OtherInitialVoters(initial_voters, _)) = self.foreign_nodes.get(&from) {
             let foreign_node = ForeignNode::OtherInitialVoters(
                 initial_voters.clone(),
-                Some(ReportedAge { time, received_at: cx.now }),
+                Some(ReportedAge { time: cluster_age, received_at: cx.now }),
             );
             self.record_foreign_node(cx, from, foreign_node);
         }
@@ -410,9 +417,9 @@ impl OtherClusters {
         }
     }
 
-    fn wins_tie(&self, cx: &Context, against: NodeId) -> bool {
+    fn wins_tie(&self, cx: &Context, other_leader: NodeId) -> bool {
         let Some(foreign_node @ ForeignNode::OtherInitialVoters(_, Some(age))) =
-            self.foreign_nodes.get(&against)
+            self.foreign_nodes.get(&other_leader)
         else {
             return false;
         };
@@ -420,11 +427,11 @@ impl OtherClusters {
     }
 
     /// Returns the message for operators about another cluster, if there is one.
-    pub(in crate::node) fn two_clusters(&self, cx: &Context) -> Option<Refusal> {
+    pub(in crate::node) fn split_brain_refusal(&self, cx: &Context) -> Option<Refusal> {
         let our_voters = cx.formation.standing().cluster()?;
         let foreign_nodes = self.foreign_nodes.iter().filter(|(node, _)| self.is_foreign(**node, cx.now));
-        let all = foreign_nodes.map(|(peer, foreign_node)| {
-            let theirs = match foreign_node {
+        let refusals = foreign_nodes.map(|(peer, foreign_node)| {
+            let their_voters = match foreign_node {
                 ForeignNode::OtherInitialVoters(initial_voters, _)
                 | ForeignNode::Uncompared(initial_voters) => initial_voters.clone(),
                 ForeignNode::Older | ForeignNode::Younger { .. } | ForeignNode::Joining(_) => {
@@ -432,20 +439,20 @@ impl OtherClusters {
                 }
             };
             let is_older = is_older(cx, foreign_node);
-            (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
+            (is_older, Refusal::TwoClusters { peer: *peer, theirs: their_voters, is_older })
         });
         // If there are several, report the older one.
-        all.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
+        refusals.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
     }
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one, or observes an unknown leader.
     pub(in crate::node) fn check_accepts_writes(&self, cx: &Context) -> Result<(), Rejection> {
-        let older =
+        let older_cluster =
             self.foreign_nodes.iter().find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true));
-        if let Some((node, _)) = older {
+        if let Some((node, _)) = older_cluster {
             return Err(Rejection::YoungerCluster { member: *node });
         }
-        if let Some(OlderClusterReport { node: member, expires_at }) = self.reported
+        if let Some(OlderClusterReport { node: member, expires_at }) = self.older_cluster_report
             && cx.now < expires_at
         {
             return Err(Rejection::YoungerCluster { member });
@@ -485,10 +492,10 @@ impl Part for OtherClusters {
 
     /// Forgets the nodes that have become members. One with other initial voters counts until its greeting says otherwise.
     fn handle_membership(&mut self, cx: &mut Context) {
-        let Some(members) = cx.membership() else { return };
-        self.unknown_leaders.retain(|node, _| !members.has_known(*node));
+        let Some(membership) = cx.membership() else { return };
+        self.unknown_leaders.retain(|node, _| !membership.has_known(*node));
         self.foreign_nodes.retain(|node, foreign_node| {
-            !(members.has_known(*node) && matches!(foreign_node, ForeignNode::Older))
+            !(membership.has_known(*node) && matches!(foreign_node, ForeignNode::Older))
         });
     }
 
@@ -509,13 +516,13 @@ impl Part for OtherClusters {
 }
 
 /// Tells the leader of an older cluster, and the members of this one, that this cluster yields to it.
-fn announce_verdict(cx: &mut Context, older: NodeId) {
-    let own = cx.config.id;
-    cx.links.extend_temporary_peer(older, cx.now);
+fn announce_verdict(cx: &mut Context, older_cluster_node: NodeId) {
+    let own_id = cx.config.id;
+    cx.links.extend_temporary_peer(older_cluster_node, cx.now);
     let reason = "this node leads another cluster of the same name".to_owned();
-    let notice = Notice::Refused(Refusal::NotTakenIn { peer: own, reason });
-    cx.send_to(older, PeerMessage::Notice { to: older, token: None, notice });
-    send_to_members(cx, &PeerMessage::OlderCluster { node: older, is_final: true });
+    let notice = Notice::Refused(Refusal::NotTakenIn { peer: own_id, reason });
+    cx.send_to(older_cluster_node, PeerMessage::Notice { to: older_cluster_node, token: None, notice });
+    send_to_members(cx, &PeerMessage::OlderCluster { node: older_cluster_node, is_final: true });
 }
 
 fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {

@@ -53,7 +53,7 @@ const REPORT_TTL: Duration = REVIEW_INTERVAL.saturating_mul(3);
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Sightings {
     /// The generations that this node or another member has seen lately.
-    running: SortedMap<Generation, Watch>,
+    later_generations: SortedMap<Generation, LaterGeneration>,
     /// The members that have run beside each generation, whether the log has them or not.
     coexistence: Coexistence,
     next_review_at: Instant,
@@ -63,20 +63,20 @@ pub(in crate::node) struct Sightings {
 
 /// A later generation that runs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Watch {
-    until: Instant,
+struct LaterGeneration {
+    expires_at: Instant,
     /// Its nodes that have greeted this one.
     claims: SortedMap<NodeId, Claim>,
-    reported: Option<ReportedDisplacement>,
+    reported_displacement: Option<ReportedDisplacement>,
     /// A member that has halted for it.
-    halted: Option<NodeId>,
+    halted_member: Option<NodeId>,
     /// Consecutive reviews in which it has seemed to have the place of a member.
-    reviews: u32,
+    suspicious_reviews: u32,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Claim {
-    until: Instant,
+    expires_at: Instant,
     origin: Origin,
     /// The addresses at which the node has answered.
     addresses: BTreeSet<PeerName>,
@@ -114,7 +114,7 @@ impl Sightings {
     }
 
     pub(in crate::node) fn is_due(&self, cx: &Context) -> bool {
-        self.deadline(cx).is_some_and(|at| at <= cx.now)
+        self.deadline(cx).is_some_and(|due_at| due_at <= cx.now)
     }
 
     /// Records the greeting of a node of a later generation.
@@ -125,12 +125,12 @@ impl Sightings {
         greeting: &Greeting,
         answered_at: Option<PeerName>,
     ) {
-        let until = cx.now + FOREIGN_TTL;
-        let Some(watch) = self.watch(cx, greeting.lineage.generation()) else { return };
-        if watch.claims.len() < NODES_MAX || watch.claims.contains_key(&from) {
-            let new = || Claim { until, origin: greeting.origin, addresses: BTreeSet::new() };
-            let claim = watch.claims.entry(from).or_insert_with(new);
-            claim.until = until;
+        let expires_at = cx.now + FOREIGN_TTL;
+        let Some(later_generation) = self.track_generation(cx, greeting.lineage.generation()) else { return };
+        if later_generation.claims.len() < NODES_MAX || later_generation.claims.contains_key(&from) {
+            let new_claim = || Claim { expires_at, origin: greeting.origin, addresses: BTreeSet::new() };
+            let claim = later_generation.claims.entry(from).or_insert_with(new_claim);
+            claim.expires_at = expires_at;
             claim.addresses.extend(answered_at);
         }
         self.update_expects_halt(cx);
@@ -139,7 +139,11 @@ impl Sightings {
     /// Records that a node has answered with the lineage of this one.
     pub(in crate::node) fn record_running(&mut self, cx: &Context, node: NodeId) {
         if cx.is_member(node) {
-            for (generation, _) in self.running.iter().filter(|(_, watch)| cx.now < watch.until) {
+            for (generation, _) in self
+                .later_generations
+                .iter()
+                .filter(|(_, later_generation)| cx.now < later_generation.expires_at)
+            {
                 self.coexistence.note(*generation, [node]);
             }
             self.update_expects_halt(cx);
@@ -149,22 +153,23 @@ impl Sightings {
     /// Handles what another member knows, and responds if this node knows more.
     pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, report: Sighting) {
         let Sighting { generation, coexisting, displaced } = report;
-        let Some(watch) = self.watch(cx, generation) else { return };
+        let Some(later_generation) = self.track_generation(cx, generation) else { return };
         if let Some(member) = displaced {
-            watch.reported = Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
+            later_generation.reported_displacement =
+                Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
         }
         // The sender may have missed the removal of the displaced member.
-        let departed = displaced.filter(|member| was_removed_by_operator(cx, *member));
+        let removed_member = displaced.filter(|member| was_removed_by_operator(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
-        self.coexistence.note(generation, coexisting.iter().copied().chain(departed).filter(is_known));
-        let known = self.coexisting_members(cx, generation);
-        if !known.is_subset(&coexisting) && cx.can_send() {
+        self.coexistence.note(generation, coexisting.iter().copied().chain(removed_member).filter(is_known));
+        let known_coexisting = self.coexisting_members(cx, generation);
+        if !known_coexisting.is_subset(&coexisting) && cx.can_send() {
             send(
                 cx,
                 from,
                 Sighting {
                     generation,
-                    coexisting: known.union(&coexisting).copied().collect(),
+                    coexisting: known_coexisting.union(&coexisting).copied().collect(),
                     displaced: None,
                 },
             );
@@ -173,11 +178,16 @@ impl Sightings {
     }
 
     /// Records that another member has halted for a lineage.
-    pub(in crate::node) fn on_peer_halted(&mut self, cx: &mut Context, from: NodeId, by: Lineage) {
-        if cx.lineage().is_some_and(|own| by.continues(&own))
-            && let Some(watch) = self.watch(cx, by.generation())
+    pub(in crate::node) fn on_peer_halted(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        superseding_lineage: Lineage,
+    ) {
+        if cx.lineage().is_some_and(|own_lineage| superseding_lineage.continues(&own_lineage))
+            && let Some(later_generation) = self.track_generation(cx, superseding_lineage.generation())
         {
-            watch.halted = Some(from);
+            later_generation.halted_member = Some(from);
             self.update_expects_halt(cx);
         }
     }
@@ -186,29 +196,29 @@ impl Sightings {
     ///
     /// `is_current` says whether this node has applied all entries that it can get.
     pub(in crate::node) fn review(&mut self, cx: &mut Context, is_current: bool) -> Option<Superseded> {
-        self.running.retain(|_, watch| {
-            watch.claims.retain(|_, claim| cx.now < claim.until);
-            cx.now < watch.until
+        self.later_generations.retain(|_, later_generation| {
+            later_generation.claims.retain(|_, claim| cx.now < claim.expires_at);
+            cx.now < later_generation.expires_at
         });
         self.update_expects_halt(cx);
         self.next_review_at = cx.now + REVIEW_INTERVAL;
         if !cx.can_send() {
             return None;
         }
-        for generation in self.running.keys().copied().collect::<Vec<Generation>>() {
-            let own = if is_current { self.displacement(cx, generation) } else { None };
-            let suspicion = own.or_else(|| self.unrefuted_halt(cx, generation));
+        for generation in self.later_generations.keys().copied().collect::<Vec<Generation>>() {
+            let own_suspicion = if is_current { self.displacement(cx, generation) } else { None };
+            let suspicion = own_suspicion.or_else(|| self.unrefuted_halt(cx, generation));
             let is_in_doubt = self.is_in_doubt(cx, generation);
             let is_suspected = suspicion.is_some() || self.is_reported(cx, generation);
-            self.share(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
+            self.share_evidence(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
             self.probe_unproven_members(cx, generation);
-            let watch = self.running.get_mut(&generation)?;
+            let later_generation = self.later_generations.get_mut(&generation)?;
             if !is_in_doubt {
-                watch.reviews = 0;
+                later_generation.suspicious_reviews = 0;
             } else if is_suspected {
-                watch.reviews = watch.reviews.saturating_add(1);
+                later_generation.suspicious_reviews = later_generation.suspicious_reviews.saturating_add(1);
             }
-            if watch.reviews >= HALT_AFTER_REVIEWS
+            if later_generation.suspicious_reviews >= HALT_AFTER_REVIEWS
                 && let Some(Suspicion { witness, .. }) = suspicion
             {
                 return Some(Superseded { by: Lineage::new(cx.lineage()?.cluster(), generation), witness });
@@ -218,28 +228,28 @@ impl Sightings {
     }
 
     /// Records that a generation runs, and looks for the members if it was unknown.
-    fn watch(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut Watch> {
+    fn track_generation(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut LaterGeneration> {
         if generation <= cx.cluster_state.lineage()?.generation() {
             return None;
         }
-        if !self.running.contains_key(&generation) {
-            if self.running.len() >= NODES_MAX {
+        if !self.later_generations.contains_key(&generation) {
+            if self.later_generations.len() >= NODES_MAX {
                 return None;
             }
-            if self.running.is_empty() {
+            if self.later_generations.is_empty() {
                 self.next_review_at = cx.now + REVIEW_INTERVAL;
             }
             self.coexistence.note(generation, [cx.config.id]);
             self.probe_unproven_members(cx, generation);
         }
-        let watch = self.running.entry(generation).or_default();
-        watch.until = cx.now + FOREIGN_TTL;
-        Some(watch)
+        let later_generation = self.later_generations.entry(generation).or_default();
+        later_generation.expires_at = cx.now + FOREIGN_TTL;
+        Some(later_generation)
     }
 
     /// Finds out whether a place seems taken. If it did not before, the other members learn of it at once.
     fn update_expects_halt(&mut self, cx: &Context) {
-        let expects_halt = self.running.keys().any(|generation| self.is_in_doubt(cx, *generation));
+        let expects_halt = self.later_generations.keys().any(|generation| self.is_in_doubt(cx, *generation));
         if expects_halt && !self.expects_halt {
             self.next_review_at = cx.now;
         }
@@ -263,17 +273,22 @@ impl Sightings {
 
     /// Checks whether another member finds a place taken, and this node has no objection.
     fn is_reported(&self, cx: &Context, generation: Generation) -> bool {
-        let reported = self.running.get(&generation).and_then(|watch| watch.reported);
-        reported.is_some_and(|ReportedDisplacement { member, expires_at }| {
+        let reported_displacement = self
+            .later_generations
+            .get(&generation)
+            .and_then(|later_generation| later_generation.reported_displacement);
+        reported_displacement.is_some_and(|ReportedDisplacement { member, expires_at }| {
             cx.now < expires_at && !self.coexisting_members(cx, generation).contains(&member)
         })
     }
 
     /// Returns the halt of another member, unless this node has an objection.
     fn unrefuted_halt(&self, cx: &Context, generation: Generation) -> Option<Suspicion> {
-        let watch = self.running.get(&generation)?;
-        let suspicion =
-            Suspicion { witness: watch.halted?, displaced: watch.reported.map(|report| report.member) };
+        let later_generation = self.later_generations.get(&generation)?;
+        let suspicion = Suspicion {
+            witness: later_generation.halted_member?,
+            displaced: later_generation.reported_displacement.map(|report| report.member),
+        };
         let is_refuted = match suspicion.displaced {
             Some(member) => self.coexisting_members(cx, generation).contains(&member),
             None => self.verdicts(cx, generation).iter().any(|(_, verdict)| *verdict == Verdict::Copy),
@@ -283,8 +298,8 @@ impl Sightings {
 
     fn verdicts(&self, cx: &Context, generation: Generation) -> Vec<(NodeId, Verdict)> {
         let coexisting = self.coexisting_members(cx, generation);
-        let Some(watch) = self.running.get(&generation) else { return Vec::new() };
-        watch
+        let Some(later_generation) = self.later_generations.get(&generation) else { return Vec::new() };
+        later_generation
             .claims
             .iter()
             .map(|(node, claim)| (*node, classify(claim.evidence(cx, *node), &coexisting)))
@@ -298,15 +313,16 @@ impl Sightings {
     /// Greets the members that are not known to have run beside a generation.
     fn probe_unproven_members(&self, cx: &mut Context, generation: Generation) {
         let coexisting = self.coexisting_members(cx, generation);
-        let unproven = cx.other_members().filter(|member| !coexisting.contains(member));
-        for link in unproven.flat_map(|member| cx.links.reaching(member)).cloned().collect::<Vec<PeerName>>()
+        let unproven_members = cx.other_members().filter(|member| !coexisting.contains(member));
+        for link in
+            unproven_members.flat_map(|member| cx.links.reaching(member)).cloned().collect::<Vec<PeerName>>()
         {
             send_greeting(cx, &link);
         }
     }
 
     /// Asks all members for an objection if a place is taken, and otherwise sees to it that the log has what this node knows.
-    fn share(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
+    fn share_evidence(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
         let coexisting = self.coexisting_members(cx, generation);
         let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
             && cx.cluster_state.coexistence().beside(generation).count() < coexisting.len();
@@ -332,17 +348,21 @@ impl Claim {
         } else {
             IdStatus::Unknown
         };
-        let is_listed_there = |member: &NodeId| {
+        let has_claimed_address = |member: &NodeId| {
             known_address_of(cx, *member).is_some_and(|address| self.addresses.contains(address))
                 && !was_removed_by_operator(cx, *member)
         };
-        Evidence { origin: self.origin, id_status, listed_there: cx.other_members().find(is_listed_there) }
+        Evidence {
+            origin: self.origin,
+            id_status,
+            member_at_address: cx.other_members().find(has_claimed_address),
+        }
     }
 }
 
 impl Part for Sightings {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        (!self.running.is_empty()).then_some(self.next_review_at)
+        (!self.later_generations.is_empty()).then_some(self.next_review_at)
     }
 
     /// Does nothing: a review needs the readiness and can halt the node, so the node calls it after all parts have run.
@@ -350,9 +370,9 @@ impl Part for Sightings {
 }
 
 /// Tells the other members that this node halts for a later generation, which they may not reach themselves.
-pub(in crate::node) fn announce_superseded(cx: &mut Context, by: Lineage) {
+pub(in crate::node) fn announce_superseded(cx: &mut Context, superseding_lineage: Lineage) {
     for member in reached_members(cx) {
-        cx.send_to(member, PeerMessage::Superseded(by));
+        cx.send_to(member, PeerMessage::Superseded(superseding_lineage));
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) struct Evidence {
     pub(super) origin: Origin,
     pub(super) id_status: IdStatus,
     /// The member at whose listed address it has answered.
-    pub(super) listed_there: Option<NodeId>,
+    pub(super) member_at_address: Option<NodeId>,
 }
 
 /// What the ID of that node means in this cluster.
@@ -38,12 +38,12 @@ pub(super) enum Verdict {
 /// Classifies a node of a later generation, beside which the members in `coexisting` have run.
 pub(super) fn classify(evidence: Evidence, coexisting: &BTreeSet<NodeId>) -> Verdict {
     // A restored node has the ID of a member, too, but anyone can restore a backup.
-    let recovered = match evidence.id_status {
+    let recovered_member = match evidence.id_status {
         IdStatus::RemovedOrRevoked => return Verdict::Unrelated,
         IdStatus::Member(member) if evidence.origin == Origin::Recovery => Some(member),
         IdStatus::Member(_) | IdStatus::Unknown => None,
     };
-    match recovered.or(evidence.listed_there) {
+    match recovered_member.or(evidence.member_at_address) {
         Some(member) if coexisting.contains(&member) => Verdict::Copy,
         Some(member) => Verdict::Displaces(member),
         None => Verdict::Unrelated,
@@ -88,7 +88,7 @@ mod tests {
         ];
         for (case, origin, id_status, listed_there, verdict) in table {
             assert_eq!(
-                classify(Evidence { origin, id_status, listed_there }, &[running].into()),
+                classify(Evidence { origin, id_status, member_at_address: listed_there }, &[running].into()),
                 verdict,
                 "{case}"
             );

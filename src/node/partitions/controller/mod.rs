@@ -14,7 +14,7 @@ use crate::cluster_state::session::Ordered;
 use crate::node::api::start_error::RACK_BYTES_MAX;
 use crate::node::context::Context;
 use crate::node::context::work::Work;
-use crate::node::membership::changes::enrolling::superseded;
+use crate::node::membership::changes::enrolling::superseded_learners;
 use crate::node::parts::Part;
 use crate::node::protocol::job::JobId;
 use crate::node::protocol::request::NodeReply;
@@ -38,7 +38,7 @@ pub(in crate::node) struct ControllerHost {
     /// Whether the circuit breaker was open at the last review, because many nodes seemed to have failed at once.
     is_braking: bool,
     /// The search that the driver runs.
-    search: Option<JobId>,
+    search_job: Option<JobId>,
 }
 
 impl ControllerHost {
@@ -110,8 +110,8 @@ impl ControllerHost {
         let reply = match &self.controller {
             Some(controller) => {
                 let metadata = cx.cluster_state.metadata();
-                let explained = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
-                Reply::Explained(Box::new(explained))
+                let explanation = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
+                Reply::Explained(Box::new(explanation))
             }
             None => cx.reject(rejection_without_controller(cx)),
         };
@@ -123,13 +123,13 @@ impl ControllerHost {
         let controller = self.controller.as_mut()?;
         controller.delegate_searches();
         let search = controller.take_search(cx.metadata())?;
-        Some(Work::Plan(self.search?, Box::new(search)))
+        Some(Work::Plan(self.search_job?, Box::new(search)))
     }
 
     /// Passes the result of a search to the controller, unless it was requested in an earlier leadership.
     pub(in crate::node) fn handle_repairs(&mut self, job: JobId, repairs: Repairs) {
-        if self.search == Some(job) {
-            self.search = None;
+        if self.search_job == Some(job) {
+            self.search_job = None;
             self.controller.as_mut().expect("a search ends with its controller").handle_repairs(repairs);
         }
     }
@@ -143,19 +143,19 @@ impl Part for ControllerHost {
     /// Compares the cluster with the metadata, and proposes the commands that are missing.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(controller) = &mut self.controller else { return };
-        if self.next_review_at.is_none_or(|at| at > cx.now) {
+        if self.next_review_at.is_none_or(|due_at| due_at > cx.now) {
             return;
         }
         controller.postpone_retries(cx.now, cx.applied);
         let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
         controller.record_indexes(cx.now, cx.applied, commit_index);
-        controller.set_superseded(superseded(cx));
+        controller.set_superseded(superseded_learners(cx));
         controller.set_speeds(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.next_review_at = Some(cx.now.next_period(controller.interval()));
         if controller.wants_search() {
-            self.search.get_or_insert(JobId::at(cx.now));
+            self.search_job.get_or_insert(JobId::at(cx.now));
         }
         if review.is_braking && !self.is_braking {
             cx.event(Event::ManySeemGone);

@@ -62,7 +62,7 @@ impl Part for HeartbeatTimer {
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(partitioning) = &cx.config.partitioning else { return };
         let interval = partitioning.settings.beat_interval;
-        if self.next_heartbeat_at.is_some_and(|at| at <= cx.now) {
+        if self.next_heartbeat_at.is_some_and(|due_at| due_at <= cx.now) {
             self.next_heartbeat_at = Some(cx.now.next_period(interval));
             self.is_urgent = true;
         }
@@ -80,8 +80,12 @@ impl Part for HeartbeatTimer {
     }
 
     fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
-        let own = cx.config.id;
-        if ordered.deltas.iter().any(|delta| *delta == Delta::Node(own) || *delta == Delta::NodeGone(own)) {
+        let own_id = cx.config.id;
+        if ordered
+            .deltas
+            .iter()
+            .any(|delta| *delta == Delta::Node(own_id) || *delta == Delta::NodeGone(own_id))
+        {
             self.send_soon();
         }
     }

@@ -47,7 +47,7 @@ use crate::partition::replicas::Replicas;
 use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 
 /// Time after which the next replica is asked. A later answer still counts.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after all ranges were tried.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Pause after a range that needs no request. It bounds the work of a step.
@@ -55,29 +55,29 @@ const SKIP_DELAY: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of damaged ranges. Others are noted when they are found again.
-const DAMAGED_MAX: usize = 16_384;
+const DAMAGED_RANGES_MAX: usize = 16_384;
 
 /// What a node knows of damage in its records, and the work on it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Repair {
     scrub: Scrub,
     damaged: Ranges,
-    repaired: u64,
+    repaired_batches: u64,
     reported_at: Option<Instant>,
     /// Time of the next request.
-    due: Option<Instant>,
+    next_request_at: Option<Instant>,
     /// Start of the ranges that were not tried in this round.
     cursor: Option<(PartitionId, Offset)>,
     backoff: Duration,
     attempt: Option<Attempt>,
     /// Batches that wait until the store has completed its task.
-    fetched: Option<(Source, Vec<Batch>)>,
-    running: Option<Running>,
+    fetched_batches: Option<(BatchSource, Vec<Batch>)>,
+    running: Option<RunningTask>,
     /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
     task: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
     reads: SortedMap<NodeId, PendingRead>,
-    last_read: u64,
+    last_read_number: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -92,23 +92,23 @@ struct Attempt {
     partition: PartitionId,
     offsets: Range<Offset>,
     /// Node whose answer is awaited.
-    awaited: Option<NodeId>,
+    awaited_node: Option<NodeId>,
     /// Nodes that are left to ask, the next one last.
-    untried: Vec<NodeId>,
+    untried_nodes: Vec<NodeId>,
 }
 
 /// Origin of fetched batches.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Source {
+struct BatchSource {
     partition: PartitionId,
     offsets: Range<Offset>,
     from: NodeId,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-enum Running {
+enum RunningTask {
     Scrub,
-    Repair(Source),
+    Repair(BatchSource),
 }
 
 impl Repair {
@@ -127,7 +127,7 @@ impl Repair {
 
     pub(in crate::node) fn integrity(&self) -> Integrity {
         let damaged_batches = to_u64(self.damaged.len());
-        Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
+        Integrity { damaged_batches, repaired_batches: self.repaired_batches, ..self.scrub.progress() }
     }
 
     /// Returns whether some of these records are known to be damaged.
@@ -145,29 +145,29 @@ impl Repair {
         &mut self,
         cx: &mut Context,
         partition: PartitionId,
-        at: Offset,
+        offset: Offset,
         reason: String,
     ) {
-        self.report(cx, reason);
-        if !self.damaged.overlaps(partition, at..at.next()) {
-            self.record_damage(cx, partition, at..at.next());
+        self.report_damage(cx, reason);
+        if !self.damaged.overlaps(partition, offset..offset.next()) {
+            self.record_damage(cx, partition, offset..offset.next());
             self.scrub.expedite(cx.now);
         }
     }
 
     fn record_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
-        if self.damaged.len() < DAMAGED_MAX {
+        if self.damaged.len() < DAMAGED_RANGES_MAX {
             self.damaged.insert(partition, offsets);
         }
         if self.attempt.is_none() {
-            self.due = Some(cx.now);
+            self.next_request_at = Some(cx.now);
             self.cursor = None;
             self.backoff = Duration::ZERO;
         }
     }
 
-    fn report(&mut self, cx: &mut Context, reason: String) {
-        if self.reported_at.is_none_or(|at| at + REPORT_INTERVAL <= cx.now) {
+    fn report_damage(&mut self, cx: &mut Context, reason: String) {
+        if self.reported_at.is_none_or(|reported_at| reported_at + REPORT_INTERVAL <= cx.now) {
             self.reported_at = Some(cx.now);
             cx.event(Event::RecordsUnreadable { reason });
         }
@@ -176,17 +176,17 @@ impl Repair {
     /// Starts the task and sends the request that are due.
     pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
         if self.running.is_none() {
-            if let Some((source, batches)) = self.fetched.take() {
+            if let Some((source, batches)) = self.fetched_batches.take() {
                 self.task = Some(Upkeep::Repair { partition: source.partition, batches });
-                self.running = Some(Running::Repair(source));
-            } else if self.scrub.due.is_some_and(|due_at| due_at <= cx.now) {
-                self.scrub.due = None;
+                self.running = Some(RunningTask::Repair(source));
+            } else if self.scrub.next_step_at.is_some_and(|due_at| due_at <= cx.now) {
+                self.scrub.next_step_at = None;
                 self.task = Some(Upkeep::Scrub);
-                self.running = Some(Running::Scrub);
+                self.running = Some(RunningTask::Scrub);
             }
         }
-        if self.due.is_some_and(|due_at| due_at <= cx.now) {
-            self.due = None;
+        if self.next_request_at.is_some_and(|due_at| due_at <= cx.now) {
+            self.next_request_at = None;
             if let Some(replicas) = replicas {
                 self.request_next(cx, replicas);
             }
@@ -198,23 +198,23 @@ impl Repair {
         let mut task = self.task.take()?;
         if let Upkeep::Repair { partition, batches } = &mut task {
             let replica = replicas.and_then(|replicas| replicas.replica(*partition));
-            batches.retain(|batch| replica.is_some_and(|replica| is_part_of(batch, replica)));
+            batches.retain(|batch| replica.is_some_and(|replica| is_in_durable_log(batch, replica)));
         }
         Some(task)
     }
 
     /// Asks the next node for the present range, or begins with the next range.
     fn request_next(&mut self, cx: &mut Context, replicas: &Replicas) {
-        if self.attempt.as_ref().is_none_or(|attempt| attempt.untried.is_empty()) {
+        if self.attempt.as_ref().is_none_or(|attempt| attempt.untried_nodes.is_empty()) {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let Some(attempt) = &mut self.attempt else { return };
         let Some(session) = replicas.session() else { return };
         let request =
             RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
-        attempt.awaited = attempt.untried.pop();
-        self.due = Some(cx.now + TIMEOUT);
-        match attempt.awaited {
+        attempt.awaited_node = attempt.untried_nodes.pop();
+        self.next_request_at = Some(cx.now + REQUEST_TIMEOUT);
+        match attempt.awaited_node {
             Some(node) if node != cx.config.id => {
                 cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request)))
             }
@@ -226,11 +226,11 @@ impl Repair {
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
         let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
             self.backoff = BACKOFF.after(self.backoff);
-            self.due = (self.damaged.len() > 0).then(|| cx.now + self.backoff);
+            self.next_request_at = (self.damaged.len() > 0).then(|| cx.now + self.backoff);
             return None;
         };
         self.cursor = Some((partition, offsets.end));
-        self.due = Some(cx.now + SKIP_DELAY);
+        self.next_request_at = Some(cx.now + SKIP_DELAY);
         let Some(replica) = replicas.replica(partition) else {
             if !replicas.has_log(partition) {
                 self.damaged.remove(partition, offsets);
@@ -238,14 +238,19 @@ impl Repair {
             return None;
         };
         let log = replica.log();
-        let record = &replica.view().partition;
-        let live = offsets.start.max(log.start)..offsets.end.min(log.end);
+        let partition_record = &replica.view().partition;
+        let retained_offsets = offsets.start.max(log.start)..offsets.end.min(log.end);
         self.damaged.remove(partition, offsets);
-        self.damaged.insert(partition, live.clone());
-        let mut untried = record.replicas.clone();
+        self.damaged.insert(partition, retained_offsets.clone());
+        let mut untried_nodes = partition_record.replicas.clone();
         // The last one is tried first: the ISR, then the other replicas, then this node's own disk.
-        untried.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
-        (!live.is_empty()).then_some(Attempt { partition, offsets: live, awaited: None, untried })
+        untried_nodes.sort_by_key(|node| (*node != cx.config.id, partition_record.in_sync.contains(node)));
+        (!retained_offsets.is_empty()).then_some(Attempt {
+            partition,
+            offsets: retained_offsets,
+            awaited_node: None,
+            untried_nodes,
+        })
     }
 
     pub(in crate::node) fn handle_message(
@@ -268,40 +273,41 @@ impl Repair {
         let RepairRequest { partition, offsets: Range { start, end }, .. } = request;
         let has_record = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
         if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_record) {
-            return self.answer(cx, to, request, Vec::new());
+            return self.answer_request(cx, to, request, Vec::new());
         }
-        self.last_read += 1;
-        let bytes = cx.config.partitioning.as_ref().map_or(0, |own| own.replicas.answer_bytes);
-        self.reads.insert(to, PendingRead { number: self.last_read, request });
+        self.last_read_number += 1;
+        let bytes =
+            cx.config.partitioning.as_ref().map_or(0, |partitioning| partitioning.replicas.answer_bytes);
+        self.reads.insert(to, PendingRead { number: self.last_read_number, request });
         let read = Read { partition, from: start, until: end, bytes };
-        cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read).into(), read });
+        cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read_number).into(), read });
     }
 
     /// Answers the request for which the read with this number has ended.
-    pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, number: u64, batches: Vec<Batch>) {
-        if let Some((to, request)) = self.end_read(number) {
-            self.answer(cx, to, request, batches);
+    pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, read_number: u64, batches: Vec<Batch>) {
+        if let Some((to, request)) = self.end_read(read_number) {
+            self.answer_request(cx, to, request, batches);
         }
     }
 
-    pub(in crate::node) fn handle_unreadable(&mut self, cx: &mut Context, number: u64, reason: String) {
-        if let Some((to, request)) = self.end_read(number) {
+    pub(in crate::node) fn handle_unreadable(&mut self, cx: &mut Context, read_number: u64, reason: String) {
+        if let Some((to, request)) = self.end_read(read_number) {
             self.handle_damage(cx, request.partition, request.offsets.start, reason);
-            self.answer(cx, to, request, Vec::new());
+            self.answer_request(cx, to, request, Vec::new());
         }
     }
 
-    fn end_read(&mut self, number: u64) -> Option<(NodeId, RepairRequest)> {
-        let (to, read) = self.reads.extract_if(.., |_, read| read.number == number).next()?;
+    fn end_read(&mut self, read_number: u64) -> Option<(NodeId, RepairRequest)> {
+        let (to, read) = self.reads.extract_if(.., |_, read| read.number == read_number).next()?;
         Some((to, read.request))
     }
 
-    fn answer(&mut self, cx: &mut Context, to: NodeId, request: RepairRequest, batches: Vec<Batch>) {
+    fn answer_request(&mut self, cx: &mut Context, to: NodeId, request: RepairRequest, batches: Vec<Batch>) {
         if to != cx.config.id {
             return cx.send_to(to, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
         }
-        match span(&batches) {
-            Some(readable) => self.mark_readable(cx, request.partition, readable),
+        match offsets_of(&batches) {
+            Some(readable_offsets) => self.mark_readable(cx, request.partition, readable_offsets),
             None => self.on_source_failed(cx, to, &request),
         }
     }
@@ -318,22 +324,22 @@ impl Repair {
         let partition = request.partition;
         let replica = replicas.replica(partition);
         // Only a contiguous run of intact batches from this log is usable.
-        let mut usable = 0;
+        let mut usable_count = 0;
         for (position, batch) in batches.iter().enumerate() {
-            let is_in_log = replica.is_some_and(|replica| is_part_of(batch, replica));
+            let is_in_log = replica.is_some_and(|replica| is_in_durable_log(batch, replica));
             if !is_in_log || !records::is_sound(&batch.records) {
                 break;
             }
             if position > 0 && batches[position - 1].end() != batch.first {
                 break;
             }
-            usable += 1;
+            usable_count += 1;
         }
-        batches.truncate(usable);
-        match span(&batches) {
+        batches.truncate(usable_count);
+        match offsets_of(&batches) {
             Some(offsets) if self.damaged.overlaps(partition, offsets.clone()) => {
-                self.fetched = Some((Source { partition, offsets, from }, batches));
-                self.due = None;
+                self.fetched_batches = Some((BatchSource { partition, offsets, from }, batches));
+                self.next_request_at = None;
             }
             Some(_) | None => self.on_source_failed(cx, from, request),
         }
@@ -342,12 +348,12 @@ impl Repair {
     /// Stops waiting for a node that cannot supply the records at an offset.
     fn on_source_failed(&mut self, cx: &Context, node: NodeId, request: &RepairRequest) {
         let is_awaited = |attempt: &Attempt| {
-            attempt.awaited == Some(node)
+            attempt.awaited_node == Some(node)
                 && attempt.partition == request.partition
                 && attempt.offsets.start == request.offsets.start
         };
-        if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
-            self.due = Some(cx.now);
+        if self.next_request_at.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
+            self.next_request_at = Some(cx.now);
         }
     }
 
@@ -355,7 +361,7 @@ impl Repair {
     fn mark_readable(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         self.cursor = Some((partition, offsets.end));
         self.attempt = None;
-        self.due = Some(cx.now);
+        self.next_request_at = Some(cx.now);
         self.backoff = Duration::ZERO;
         self.damaged.remove(partition, offsets);
     }
@@ -363,13 +369,15 @@ impl Repair {
     /// Handles the result of the store's task. Returns whether the store wants a snapshot.
     pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
         match (self.running.take(), result) {
-            (Some(Running::Scrub), UpkeepResult::Scrubbed(scrubbed)) => {
+            (Some(RunningTask::Scrub), UpkeepResult::Scrubbed(scrubbed)) => {
                 self.scrub.end_step(cx.now, Some(&scrubbed));
-                if let Some((PartitionId { topic, number }, Range { start, end })) = scrubbed.damaged.first()
+                if let Some((PartitionId { topic, number: read_number }, Range { start, end })) =
+                    scrubbed.damaged.first()
                 {
-                    let range =
-                        format!("the records from offset {start} of partition {number} of topic {topic}");
-                    self.report(
+                    let range = format!(
+                        "the records from offset {start} of partition {read_number} of topic {topic}"
+                    );
+                    self.report_damage(
                         cx,
                         format!("{range} are damaged; the log goes on at offset {end}; check the disk"),
                     );
@@ -380,24 +388,27 @@ impl Repair {
                 return scrubbed.wants_snapshot;
             }
             (
-                Some(Running::Scrub),
+                Some(RunningTask::Scrub),
                 UpkeepResult::Repaired(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
             ) => {
                 self.scrub.end_step(cx.now, None);
             }
-            (Some(Running::Repair(Source { partition, offsets, from })), UpkeepResult::Repaired(batches)) => {
+            (
+                Some(RunningTask::Repair(BatchSource { partition, offsets, from })),
+                UpkeepResult::Repaired(batch_count),
+            ) => {
                 self.mark_readable(cx, partition, offsets.clone());
-                self.repaired = self.repaired.saturating_add(batches);
-                if batches > 0 {
+                self.repaired_batches = self.repaired_batches.saturating_add(batch_count);
+                if batch_count > 0 {
                     cx.event(Event::RecordsRepaired { partition, offsets, from });
                 }
             }
             (
-                Some(Running::Repair(_)),
+                Some(RunningTask::Repair(_)),
                 UpkeepResult::Scrubbed(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
             ) => {
                 self.attempt = None;
-                self.due = Some(cx.now + BACKOFF.max);
+                self.next_request_at = Some(cx.now + BACKOFF.max);
             }
             (None, _) => {}
         }
@@ -407,14 +418,14 @@ impl Repair {
 
 impl Part for Repair {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let task = if self.running.is_some() {
+        let task_due_at = if self.running.is_some() {
             None
-        } else if self.fetched.is_some() {
+        } else if self.fetched_batches.is_some() {
             Some(cx.now)
         } else {
-            self.scrub.due
+            self.scrub.next_step_at
         };
-        task.into_iter().chain(self.due).min()
+        task_due_at.into_iter().chain(self.next_request_at).min()
     }
 
     /// The work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
@@ -422,7 +433,7 @@ impl Part for Repair {
 }
 
 /// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
-fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
+fn is_in_durable_log(batch: &Batch, replica: &Replica) -> bool {
     let Some(end) = batch.first.value().checked_add(batch.count.into()).map(Offset::new) else {
         return false;
     };
@@ -433,7 +444,7 @@ fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
     is_in_log && has_epoch_before(first.next()) && has_epoch_before(end)
 }
 
-fn span(batches: &[Batch]) -> Option<Range<Offset>> {
+fn offsets_of(batches: &[Batch]) -> Option<Range<Offset>> {
     Some(batches.first()?.first..batches.last()?.end())
 }
 

@@ -50,7 +50,7 @@ impl World {
     fn produce(&mut self, leader: u64) {
         let partition = self.partition;
         let records = encode(&[Record { key: None, value: "tea".into() }]);
-        let timeout = TIMEOUT;
+        let timeout = REQUEST_TIMEOUT;
         let ask =
             PartitionRequest::Produce(Produce { acks: Acks::All, timeout, count: 1, stamp: None, records });
         let reply = self.cluster.ask(leader, Caller::Client, Request::Ask { partition, epoch: None, ask });
@@ -219,13 +219,13 @@ fn copy_that_reaches_into_the_next_leader_epoch_is_not_part_of_the_log() {
     let last = world.cluster.disk(2).records.read(&Read { partition, from, until: from, bytes: 0 }).remove(0);
     let replica = world.cluster.nodes[&2].replicas().unwrap().replica(partition).unwrap();
     assert_eq!(replica.log().durable, Offset::new(7));
-    assert!(is_part_of(&last, replica));
-    assert!(!is_part_of(&Batch { count: 2, ..last }, replica));
+    assert!(is_in_durable_log(&last, replica));
+    assert!(!is_in_durable_log(&Batch { count: 2, ..last }, replica));
 }
 
 #[test]
 fn image_keeps_a_task_that_the_driver_has_not_taken() {
-    let repair = Repair { running: Some(Running::Scrub), task: Some(Upkeep::Scrub), ..Repair::default() };
+    let repair = Repair { running: Some(RunningTask::Scrub), task: Some(Upkeep::Scrub), ..Repair::default() };
     let mut image: Repair = codec::decode_state(&codec::encode(&repair)).unwrap();
     assert_eq!(image.take_task(None), Some(Upkeep::Scrub));
 }

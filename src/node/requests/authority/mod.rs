@@ -194,11 +194,15 @@ impl Rank {
 }
 
 /// Checks that a sender is not revoked, and has at least this rank.
-pub(in crate::node) fn check_sender(cx: &Context, sender: &Sender, needed: Rank) -> Result<(), Rejection> {
+pub(in crate::node) fn check_sender(
+    cx: &Context,
+    sender: &Sender,
+    required_rank: Rank,
+) -> Result<(), Rejection> {
     cx.access.policy.check_revocations(sender)?;
     let role = sender.principal.role();
     match (Rank::of(cx, role), role) {
-        (rank, _) if rank >= needed => Ok(()),
+        (rank, _) if rank >= required_rank => Ok(()),
         (Rank::Removed, Caller::Node(node)) => Err(Denial::removed(node).into()),
         _ => Err(Rejection::Forbidden),
     }

@@ -29,7 +29,7 @@ pub(in crate::node) struct LoggedPolicy {
     /// Ends of sessions that this node has appended, and that are not applied yet.
     pub(in crate::node) terminations: BTreeSet<LogIndex>,
     /// An index after which the log activates no version of the state machine.
-    pub(in crate::node) activation: LogIndex,
+    pub(in crate::node) last_activation_index: LogIndex,
     /// Whether the log has had an entry that needs access control, whose feature level is therefore committed.
     pub(in crate::node) is_in_use: bool,
     /// The sender that the driver has announced last.
@@ -52,7 +52,7 @@ impl LoggedPolicy {
             if let Some(ControlEntry::Access(change)) = control {
                 self.append(index, *change);
             } else if let Some(ControlEntry::InForce(_)) = control {
-                self.activation = self.activation.max(index);
+                self.last_activation_index = self.last_activation_index.max(index);
             }
         }
     }
@@ -87,21 +87,22 @@ impl LoggedPolicy {
     }
 
     /// Forgets the changes from an index on, which the log has lost.
-    pub(in crate::node) fn truncate(&mut self, applied: &Policy, from: LogIndex) {
-        self.activation = self.activation.min(LogIndex::new(from.value().saturating_sub(1)));
-        self.terminations.retain(|index| *index < from);
-        let lost_changes = self.pending.split_off(&from);
+    pub(in crate::node) fn truncate(&mut self, applied_policy: &Policy, first_lost_index: LogIndex) {
+        self.last_activation_index =
+            self.last_activation_index.min(LogIndex::new(first_lost_index.value().saturating_sub(1)));
+        self.terminations.retain(|index| *index < first_lost_index);
+        let lost_changes = self.pending.split_off(&first_lost_index);
         if !lost_changes.is_empty() {
             // The remaining changes are all later than the lowest index, so they are applied again.
-            self.begin_with(applied, LogIndex::default());
+            self.begin_with(applied_policy, LogIndex::default());
         }
     }
 
     /// Starts again from the policy at an applied index.
-    pub(in crate::node) fn begin_with(&mut self, applied: &Policy, at: LogIndex) {
-        self.pending = self.pending.split_off(&at.next());
-        self.terminations.retain(|index| *index > at);
-        self.policy = applied.clone();
+    pub(in crate::node) fn begin_with(&mut self, applied_policy: &Policy, applied_index: LogIndex) {
+        self.pending = self.pending.split_off(&applied_index.next());
+        self.terminations.retain(|index| *index > applied_index);
+        self.policy = applied_policy.clone();
         self.revision += 1;
         for change in self.pending.values() {
             self.policy.apply(change);

@@ -10,17 +10,17 @@ const GENERATION_SIZE: usize = 4096;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct SeenCallers {
-    last: Option<Sender>,
+    last_sender: Option<Sender>,
     names: RecentSet<Principal>,
     certificates: RecentSet<CertificateId>,
 }
 
 impl SeenCallers {
     pub(in crate::node) fn record(&mut self, sender: &Sender) {
-        if self.last.as_ref() == Some(sender) {
+        if self.last_sender.as_ref() == Some(sender) {
             return;
         }
-        self.last = Some(*sender);
+        self.last_sender = Some(*sender);
         self.names.insert(sender.principal);
         if let Some(certificate) = sender.certificate {
             self.certificates.insert(certificate);

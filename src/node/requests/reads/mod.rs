@@ -57,7 +57,7 @@ struct Round {
 
 /// Reads that can be answered when an index is applied.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Confirmed {
+struct ConfirmedReads {
     index: LogIndex,
     reads: Vec<(RequestId, ReadRequest)>,
     expires_at: Instant,
@@ -66,10 +66,10 @@ struct Confirmed {
 /// Reads in progress on one node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reads {
-    last_round: u64,
-    queued: Vec<Reader>,
+    last_round_number: u64,
+    queued_readers: Vec<Reader>,
     round: Option<Round>,
-    confirmed: Vec<Confirmed>,
+    confirmed_reads: Vec<ConfirmedReads>,
     /// Last lease that a majority has confirmed.
     lease: Option<Lease>,
     /// Number of callers' reads in any of these states.
@@ -96,10 +96,10 @@ impl Reads {
     }
 
     /// Queues a caller's read for the next round.
-    pub(in crate::node) fn queue(&mut self, id: RequestId, query: ReadRequest) {
+    pub(in crate::node) fn queue(&mut self, id: RequestId, request: ReadRequest) {
         self.waiting += 1;
-        self.waiting_bytes += query.length();
-        self.queued.push(Reader::Caller(id, query));
+        self.waiting_bytes += request.length();
+        self.queued_readers.push(Reader::Caller(id, request));
     }
 
     /// Queues a caller's request until this node has applied an index.
@@ -112,8 +112,8 @@ impl Reads {
     ///
     /// The other node rejects its reads when it gets no answer in time.
     pub(in crate::node) fn queue_for(&mut self, cx: &Context, from: NodeId, call: CallId) {
-        if self.queued.len() < cx.config.limits.reads_max {
-            self.queued.push(Reader::Node(from, call));
+        if self.queued_readers.len() < cx.config.limits.reads_max {
+            self.queued_readers.push(Reader::Node(from, call));
         }
     }
 
@@ -121,23 +121,23 @@ impl Reads {
     /// renew the lease. Returns the number of a round that this leader has to pass to Raft.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
         let must_renew = self.confirm_by_lease(cx);
-        let is_needed = must_renew || !self.queued.is_empty();
+        let is_needed = must_renew || !self.queued_readers.is_empty();
         if self.round.is_some() || !is_needed {
             return None;
         }
-        let readers = core::mem::take(&mut self.queued);
+        let readers = core::mem::take(&mut self.queued_readers);
         if cx.leads() {
             return Some(self.open_round(cx, readers, next_lease(cx)));
         }
         let leader = cx.leader();
         let is_forwarded = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
-        let (own, others) = readers.into_iter().partition::<Vec<_>, _>(is_forwarded);
-        self.reject_reads(cx, others);
+        let (forwarded_readers, rejected_readers) = readers.into_iter().partition::<Vec<_>, _>(is_forwarded);
+        self.reject_reads(cx, rejected_readers);
         if let Some(leader) = leader
-            && !own.is_empty()
+            && !forwarded_readers.is_empty()
         {
-            let number = self.open_round(cx, own, None);
-            cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(number)));
+            let round_number = self.open_round(cx, forwarded_readers, None);
+            cx.send_to(leader, PeerMessage::ReadIndex(cx.call_id(round_number)));
         }
         None
     }
@@ -147,10 +147,10 @@ impl Reads {
     pub(in crate::node) fn end_round(
         &mut self,
         cx: &mut Context,
-        number: u64,
+        round_number: u64,
         index: Option<LogIndex>,
     ) -> bool {
-        let Some(round) = self.round.take_if(|round| round.number == number) else { return false };
+        let Some(round) = self.round.take_if(|round| round.number == round_number) else { return false };
         if let Some(index) = index {
             self.lease = round.lease.or(self.lease);
             self.confirm(cx, round.readers, index);
@@ -162,12 +162,12 @@ impl Reads {
 
     /// Confirms all queued reads if this leader has a lease. Returns whether a round must renew the lease.
     fn confirm_by_lease(&mut self, cx: &mut Context) -> bool {
-        if self.queued.is_empty() {
+        if self.queued_readers.is_empty() {
             return false;
         }
         let Some(lease) = self.lease_at(cx, cx.now) else { return false };
         let Some(indexes) = cx.indexes() else { return false };
-        let readers = core::mem::take(&mut self.queued);
+        let readers = core::mem::take(&mut self.queued_readers);
         cx.stats.reads_by_lease += to_u64(readers.len());
         self.confirm(cx, readers, indexes.commit);
         is_renewal_due(cx, lease.expires_at.saturating_since(cx.now))
@@ -175,11 +175,11 @@ impl Reads {
 
     fn open_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
         cx.stats.read_rounds += 1;
-        self.last_round += 1;
-        let number = self.last_round;
+        self.last_round_number += 1;
+        let round_number = self.last_round_number;
         let expires_at = cx.now + cx.election_timeout();
-        self.round = Some(Round { number, readers, expires_at, lease });
-        number
+        self.round = Some(Round { number: round_number, readers, expires_at, lease });
+        round_number
     }
 
     /// Answers other nodes with the index, and own callers as soon as this node has applied it.
@@ -187,7 +187,7 @@ impl Reads {
         let mut reads = Vec::new();
         for reader in readers {
             match reader {
-                Reader::Caller(id, query) => reads.push((id, query)),
+                Reader::Caller(id, request) => reads.push((id, request)),
                 Reader::Node(node, call) => {
                     if let Some(raft) = &mut cx.raft {
                         raft.announce_commit_now();
@@ -198,31 +198,31 @@ impl Reads {
         }
         if !reads.is_empty() {
             let expires_at = cx.now + cx.election_timeout() * APPLY_TIMEOUT_FACTOR;
-            self.confirmed.push(Confirmed { index, reads, expires_at });
+            self.confirmed_reads.push(ConfirmedReads { index, reads, expires_at });
         }
         self.serve(cx);
     }
 
     /// Passes on the reads whose index is applied, to be answered.
     pub(in crate::node) fn serve(&mut self, cx: &mut Context) {
-        if self.confirmed.is_empty() {
+        if self.confirmed_reads.is_empty() {
             return;
         }
         let applied = cx.applied;
-        let ready: Vec<Confirmed> =
-            self.confirmed.extract_if(.., |confirmed| confirmed.index <= applied).collect();
-        for (id, query) in ready.into_iter().flat_map(|confirmed| confirmed.reads) {
-            self.release_quota(&query);
+        let ready_reads: Vec<ConfirmedReads> =
+            self.confirmed_reads.extract_if(.., |confirmed| confirmed.index <= applied).collect();
+        for (id, request) in ready_reads.into_iter().flat_map(|confirmed| confirmed.reads) {
+            self.release_quota(&request);
             cx.stats.reads += 1;
-            cx.replies.push(id, query);
+            cx.replies.push(id, request);
         }
     }
 
     fn reject_reads(&mut self, cx: &mut Context, readers: Vec<Reader>) {
         for reader in readers {
             match reader {
-                Reader::Caller(id, query) => {
-                    self.release_quota(&query);
+                Reader::Caller(id, request) => {
+                    self.release_quota(&request);
                     cx.reject_request(id, Rejection::Unconfirmed);
                 }
                 Reader::Node(node, call) => cx.send_to(node, PeerMessage::ReadIndexAt { call, index: None }),
@@ -234,9 +234,9 @@ impl Reads {
     pub(in crate::node) fn lease_at(&self, cx: &Context, now: Instant) -> Option<Lease> {
         let lease = self.lease?;
         let soft_state = cx.soft_state()?;
-        let leads = soft_state.role == Role::Leader && soft_state.term == lease.term;
+        let leads_in_lease_term = soft_state.role == Role::Leader && soft_state.term == lease.term;
         let has_begun_transfer = cx.transfer_term == Some(lease.term);
-        (leads && now < lease.expires_at && !has_begun_transfer).then_some(lease)
+        (leads_in_lease_term && now < lease.expires_at && !has_begun_transfer).then_some(lease)
     }
 }
 
@@ -244,7 +244,7 @@ impl Part for Reads {
     /// Returns the time at which the next read expires.
     fn deadline(&self, _: &Context) -> Option<Instant> {
         let round_expires_at = self.round.as_ref().map(|round| round.expires_at);
-        self.confirmed.iter().map(|confirmed| confirmed.expires_at).chain(round_expires_at).min()
+        self.confirmed_reads.iter().map(|confirmed| confirmed.expires_at).chain(round_expires_at).min()
     }
 
     /// Rejects the reads that have waited too long.
@@ -253,18 +253,18 @@ impl Part for Reads {
         if let Some(round) = self.round.take_if(|round| round.expires_at <= now) {
             self.reject_reads(cx, round.readers);
         }
-        let expired: Vec<Confirmed> =
-            self.confirmed.extract_if(.., |confirmed| confirmed.expires_at <= now).collect();
-        for (id, query) in expired.into_iter().flat_map(|confirmed| confirmed.reads) {
-            self.reject_reads(cx, vec![Reader::Caller(id, query)]);
+        let expired_reads: Vec<ConfirmedReads> =
+            self.confirmed_reads.extract_if(.., |confirmed| confirmed.expires_at <= now).collect();
+        for (id, request) in expired_reads.into_iter().flat_map(|confirmed| confirmed.reads) {
+            self.reject_reads(cx, vec![Reader::Caller(id, request)]);
         }
     }
 
     /// Rejects all unconfirmed reads, because no leader can confirm them any more.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let round_readers = self.round.take().map(|round| round.readers).unwrap_or_default();
-        let queued = core::mem::take(&mut self.queued);
-        self.reject_reads(cx, round_readers.into_iter().chain(queued).collect());
+        let queued_readers = core::mem::take(&mut self.queued_readers);
+        self.reject_reads(cx, round_readers.into_iter().chain(queued_readers).collect());
     }
 
     /// Ends the lease. The round in progress does not renew it.
@@ -287,8 +287,8 @@ impl Part for Reads {
 
     /// Rejects the confirmed reads, whose index the node will not apply.
     fn handle_halt(&mut self, cx: &mut Context) {
-        let confirmed = core::mem::take(&mut self.confirmed);
+        let confirmed = core::mem::take(&mut self.confirmed_reads);
         let reads = confirmed.into_iter().flat_map(|confirmed| confirmed.reads);
-        self.reject_reads(cx, reads.map(|(id, query)| Reader::Caller(id, query)).collect());
+        self.reject_reads(cx, reads.map(|(id, request)| Reader::Caller(id, request)).collect());
     }
 }

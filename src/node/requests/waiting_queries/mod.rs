@@ -38,10 +38,10 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct WaitingQueries {
     /// By their numbers, which are in the order of their deadlines.
-    waiting: SharedMap<u64, Waiting>,
+    waiting: SharedMap<u64, WaitingQuery>,
     by_prefix: SharedMap<(Prefix, u64), ()>,
     /// Number of waiting queries for each length of a prefix.
-    lengths: SortedMap<usize, usize>,
+    count_by_prefix_length: SortedMap<usize, usize>,
     /// In the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.
@@ -50,11 +50,11 @@ pub(in crate::node) struct WaitingQueries {
     repeated_in_turn: usize,
     /// The value of `last_number` when the driver last asked for the new queries. It affects no output.
     #[serde(skip)]
-    last_reported: u64,
+    last_reported_number: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Waiting {
+struct WaitingQuery {
     id: RequestId,
     query: Query,
     prefix: Prefix,
@@ -73,18 +73,18 @@ impl WaitingQueries {
 
     /// Returns the queries that have begun to wait since the last call, and still do.
     pub(in crate::node) fn drain_new(&mut self) -> impl Iterator<Item = RequestId> {
-        let after = core::mem::replace(&mut self.last_reported, self.last_number);
-        self.waiting.iter_from(after + 1).map(|(_, waiting)| waiting.id)
+        let reported_number = core::mem::replace(&mut self.last_reported_number, self.last_number);
+        self.waiting.iter_from(reported_number + 1).map(|(_, waiting)| waiting.id)
     }
 
     /// Holds a query until a key with this prefix changes.
     pub(in crate::node) fn hold(&mut self, now: Instant, id: RequestId, query: Query, prefix: Bytes) {
         self.bytes += query.bytes.len();
         let number = self.next_number();
-        *self.lengths.entry(prefix.len()).or_default() += 1;
+        *self.count_by_prefix_length.entry(prefix.len()).or_default() += 1;
         let prefix = Prefix(prefix);
         self.by_prefix.insert((prefix.clone(), number), ());
-        self.waiting.insert(number, Waiting { id, query, prefix, expires_at: now + WAIT_MAX });
+        self.waiting.insert(number, WaitingQuery { id, query, prefix, expires_at: now + WAIT_MAX });
     }
 
     /// Returns the index, if the keys that change after it are needed.
@@ -100,19 +100,21 @@ impl WaitingQueries {
         let mut numbers = Vec::new();
         for prefix in prefixes {
             let entries = self.by_prefix.iter_from((prefix.clone(), 0)).map(|(entry, ())| entry);
-            numbers.extend(entries.take_while(|(found, _)| *found == prefix).map(|(_, number)| *number));
+            numbers.extend(
+                entries.take_while(|(entry_prefix, _)| *entry_prefix == prefix).map(|(_, number)| *number),
+            );
         }
         numbers.sort_unstable();
         numbers
     }
 
-    /// Ends the wait of these queries, which have missed no change up to `seen`.
-    pub(in crate::node) fn release(&mut self, numbers: &[u64], seen: LogIndex) {
+    /// Ends the wait of these queries, which have missed no change up to `seen_index`.
+    pub(in crate::node) fn release(&mut self, numbers: &[u64], seen_index: LogIndex) {
         for number in numbers {
             if let Some(waiting) = self.remove(*number) {
-                let place = self.next_number();
-                let Waiting { id, query, .. } = waiting;
-                self.released.insert(place, (id, Query { seen: Some(seen), ..query }));
+                let release_number = self.next_number();
+                let WaitingQuery { id, query, .. } = waiting;
+                self.released.insert(release_number, (id, Query { seen: Some(seen_index), ..query }));
             }
         }
     }
@@ -126,8 +128,8 @@ impl WaitingQueries {
         if self.repeated_in_turn >= Knob::WatchesPerStep.or(REPEATED_PER_TURN) {
             return None;
         }
-        let (&first, _) = self.released.iter().next()?;
-        let (id, query) = self.released.remove(&first)?;
+        let (&first_number, _) = self.released.iter().next()?;
+        let (id, query) = self.released.remove(&first_number)?;
         self.repeated_in_turn += 1;
         self.bytes -= query.bytes.len();
         Some((id, query))
@@ -135,18 +137,21 @@ impl WaitingQueries {
 
     /// Iterates over the prefixes of a key that have the length of one for which a query waits.
     fn prefixes_of(&self, key: &Bytes) -> impl Iterator<Item = Prefix> {
-        self.lengths.range(..=key.len()).map(|(length, _)| Prefix(key.slice(..*length)))
+        self.count_by_prefix_length.range(..=key.len()).map(|(length, _)| Prefix(key.slice(..*length)))
     }
 
-    fn remove(&mut self, number: u64) -> Option<Waiting> {
+    fn remove(&mut self, number: u64) -> Option<WaitingQuery> {
         let waiting = self.waiting.remove(&number)?;
         self.by_prefix.remove(&(waiting.prefix.clone(), number));
         let Prefix(prefix_bytes) = &waiting.prefix;
         let length = prefix_bytes.len();
-        let count = self.lengths.get_mut(&length).expect("the prefix of each waiting query is counted");
+        let count = self
+            .count_by_prefix_length
+            .get_mut(&length)
+            .expect("the prefix of each waiting query is counted");
         *count -= 1;
         if *count == 0 {
-            self.lengths.remove(&length);
+            self.count_by_prefix_length.remove(&length);
         }
         Some(waiting)
     }
@@ -169,8 +174,8 @@ impl Part for WaitingQueries {
     /// Releases the queries that have waited long enough.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let expired_queries = self.waiting.iter().take_while(|(_, waiting)| waiting.expires_at <= cx.now);
-        let expired: Vec<u64> = expired_queries.map(|(number, _)| *number).collect();
-        self.release(&expired, cx.applied);
+        let expired_numbers: Vec<u64> = expired_queries.map(|(number, _)| *number).collect();
+        self.release(&expired_numbers, cx.applied);
     }
 
     fn begin_turn(&mut self, _: &mut Context) {

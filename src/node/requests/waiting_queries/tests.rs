@@ -135,7 +135,7 @@ fn key_change_releases_only_matching_queries() {
         assert_eq!(world.changes_after(0), [("a", 1)]);
         assert_eq!(world.changes_after(3), []);
         assert_eq!(world.changes_after(1), [("a/1", 0)], "it learns that nothing has happened");
-        assert!(world.part().by_prefix.is_empty() && world.part().lengths.is_empty());
+        assert!(world.part().by_prefix.is_empty() && world.part().count_by_prefix_length.is_empty());
     }
 }
 

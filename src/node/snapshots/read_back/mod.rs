@@ -11,7 +11,7 @@ use crate::cluster_state::ledger::ClusterState;
 
 /// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
 pub(in crate::node) fn encode<T>(encode: impl FnOnce() -> T) -> Result<T, RestoreError> {
-    catch_panic(encode).map_err(|text| RestoreError(format!("encoding the state panicked: {text}")))
+    catch_panic(encode).map_err(|panic| RestoreError(format!("encoding the state panicked: {panic}")))
 }
 
 /// Checks that the state of the state machine can be decoded again.
@@ -22,18 +22,18 @@ pub(in crate::node) fn verify(
 ) -> Result<Verified, RestoreError> {
     let Some(verifier) = verifier else { return Ok(Verified::default()) };
     let decoded = catch_panic(|| verifier.decode(version, state).map(|decoded| Verified::of(&decoded)));
-    decoded.map_err(|text| RestoreError(format!("decoding the state panicked: {text}")))?
+    decoded.map_err(|panic| RestoreError(format!("decoding the state panicked: {panic}")))?
 }
 
 /// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
 pub(in crate::node) fn verified_snapshot(
     cluster_state: &ClusterState,
-    copy: Result<(Frozen, Option<Decoder>), RestoreError>,
+    frozen_copy: Result<(Frozen, Option<Decoder>), RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
     let snapshot = cluster_state.snapshot_later();
     let version = cluster_state.version();
     move || {
-        let (state, verifier) = copy?;
+        let (state, verifier) = frozen_copy?;
         let snapshot = encode(|| snapshot(state))?;
         verify(verifier, version, ClusterState::state_in(&snapshot)?)?;
         Ok(snapshot)

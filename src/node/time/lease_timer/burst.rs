@@ -26,46 +26,53 @@ const DURATION_MAX: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Burst {
     /// Index of the first entry.
-    first: LogIndex,
-    pub(super) entries: u32,
+    first_index: LogIndex,
+    pub(super) entry_count: u32,
     pub(super) time: ClusterTime,
     /// Time from which it could be applied.
     applicable_since: Option<Instant>,
 }
 
 impl Burst {
-    /// Plans the next burst. The node has applied the `unfinished` one, if any, and found a timer due at `due_since`.
+    /// Plans the next burst. The node has applied the `unfinished_burst` one, if any, and found a timer due at `due_since`.
     pub(super) fn after(
-        unfinished: Option<Burst>,
+        unfinished_burst: Option<Burst>,
         cx: &Context,
         throttle: &Throttle,
         due_since: Instant,
     ) -> Burst {
-        let wanted = unfinished.map_or(1, |previous| previous.next_length(due_since));
-        let mut entries = 1;
-        while entries < wanted && throttle.has_space_after_timers(cx, entries) {
-            entries += 1;
+        let wanted_count =
+            unfinished_burst.map_or(1, |previous_burst| previous_burst.next_entry_count(due_since));
+        let mut entry_count = 1;
+        while entry_count < wanted_count && throttle.has_space_after_timers(cx, entry_count) {
+            entry_count += 1;
         }
-        Burst { first: cx.last_index().next(), entries, time: cx.cluster_time(), applicable_since: None }
+        Burst {
+            first_index: cx.last_index().next(),
+            entry_count,
+            time: cx.cluster_time(),
+            applicable_since: None,
+        }
     }
 
     /// Starts the measurement once the first entry is committed and durable, so that it excludes the network and the disk.
     pub(super) fn start_timing_if_applicable(&mut self, cx: &Context) {
-        if cx.indexes().is_some_and(|indexes| indexes.commit.min(indexes.persisted) >= self.first) {
+        if cx.indexes().is_some_and(|indexes| indexes.commit.min(indexes.persisted) >= self.first_index) {
             self.applicable_since.get_or_insert(cx.now);
         }
     }
 
     /// Returns the number of entries that the node has yet to apply.
-    pub(super) fn unapplied(&self, cx: &Context) -> u32 {
-        let applied = cx.applied.next().value().saturating_sub(self.first.value());
-        self.entries.saturating_sub(saturating_u32(applied))
+    pub(super) fn unapplied_count(&self, cx: &Context) -> u32 {
+        let applied_count = cx.applied.next().value().saturating_sub(self.first_index.value());
+        self.entry_count.saturating_sub(saturating_u32(applied_count))
     }
 
     /// Returns the number of entries for the next burst: at most twice as many, and no more than fit into [`DURATION_MAX`].
-    fn next_length(&self, ended: Instant) -> u32 {
-        let elapsed = self.applicable_since.map_or(Duration::MAX, |began| ended.saturating_since(began));
-        let affordable = (DURATION_MAX * self.entries).as_nanos() / elapsed.as_nanos().max(1);
-        saturating_u32(affordable).clamp(1, ENTRIES_MAX.min(2 * self.entries))
+    fn next_entry_count(&self, ended_at: Instant) -> u32 {
+        let elapsed =
+            self.applicable_since.map_or(Duration::MAX, |began_at| ended_at.saturating_since(began_at));
+        let affordable_count = (DURATION_MAX * self.entry_count).as_nanos() / elapsed.as_nanos().max(1);
+        saturating_u32(affordable_count).clamp(1, ENTRIES_MAX.min(2 * self.entry_count))
     }
 }

@@ -54,20 +54,20 @@ pub(in crate::node) struct LeaseTimer {
 }
 
 /// Returns the deadline of the state machine, if the cluster has timers.
-fn timer(cx: &Context) -> Option<ClusterTime> {
+fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
     if cx.metadata().feature_level() >= TIMERS { cx.timer } else { None }
 }
 
 /// Returns the time at which the log is to record the time again, if a deadline is pending.
 fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
-    let state = &cx.cluster_state;
-    let has_token = || state.enrollment().expiries(state.time().elapsed()).next().is_some();
-    let has_deadline = state.next_expiry().is_some() || timer(cx).is_some() || has_token();
-    has_deadline.then(|| state.time().after(CHECKPOINT_INTERVAL))
+    let cluster_state = &cx.cluster_state;
+    let has_token = || cluster_state.enrollment().expiries(cluster_state.time().elapsed()).next().is_some();
+    let has_deadline = cluster_state.next_expiry().is_some() || timer_deadline(cx).is_some() || has_token();
+    has_deadline.then(|| cluster_state.time().after(CHECKPOINT_INTERVAL))
 }
 
 fn is_timer_due(cx: &Context) -> bool {
-    timer(cx).is_some_and(|timer| timer <= cx.cluster_time())
+    timer_deadline(cx).is_some_and(|timer_deadline| timer_deadline <= cx.cluster_time())
 }
 
 impl LeaseTimer {
@@ -88,29 +88,30 @@ impl LeaseTimer {
 
     /// Returns the number of timer entries that this leader has appended, and that may still make a call.
     pub(in crate::node) fn timers_in_flight(&self, cx: &Context) -> u32 {
-        self.burst.map_or(0, |burst| burst.unapplied(cx))
+        self.burst.map_or(0, |burst| burst.unapplied_count(cx))
     }
 
     /// Appends the entries of the timers that are due, when it is their turn.
     pub(in crate::node) fn fire_due_timers(&mut self, cx: &mut Context, throttle: &Throttle) {
         // A later command may set a deadline in the past, which does not mean that the burst was too short.
-        let is_finished = |burst: Burst| timer(cx).is_none_or(|next_deadline| next_deadline > burst.time);
+        let is_finished =
+            |burst: Burst| timer_deadline(cx).is_none_or(|next_deadline| next_deadline > burst.time);
         if self.burst.is_some_and(is_finished) {
             self.burst = None;
         }
         if let Some(burst) = &mut self.burst {
             burst.start_timing_if_applicable(cx);
         }
-        let Some(since) = self.due_since else { return };
-        if !throttle.may_fire_timer(cx, since) {
+        let Some(due_since) = self.due_since else { return };
+        if !throttle.may_fire_timer(cx, due_since) {
             return;
         }
         self.due_since = None;
         if is_timer_due(cx) {
-            let burst = Burst::after(self.burst, cx, throttle, since);
-            let before = cx.last_index();
-            self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entries);
-            let is_appended = cx.last_index() > before;
+            let burst = Burst::after(self.burst, cx, throttle, due_since);
+            let previous_last_index = cx.last_index();
+            self.append(cx, ControlEntry::Timer.seal(burst.time), burst.entry_count);
+            let is_appended = cx.last_index() > previous_last_index;
             self.burst = is_appended.then_some(burst);
         }
     }
@@ -122,11 +123,11 @@ impl LeaseTimer {
 
     /// Appends `count` copies of an entry.
     fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) {
-        let before = cx.last_index();
+        let previous_last_index = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
         raft.append_notes(cx.now, entry, to_usize(count));
         // Raft drops the entry while too much is uncommitted.
-        let is_appended = cx.last_index() > before;
+        let is_appended = cx.last_index() > previous_last_index;
         self.awaited_index = cx.last_index();
         self.next_append_at = cx.now + if is_appended { RESOLUTION } else { cx.election_timeout() };
         if is_appended {
@@ -138,15 +139,17 @@ impl LeaseTimer {
 impl Part for LeaseTimer {
     /// Returns the time at which the leader has to append an entry.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let start = cx.leadership_start?;
+        let leadership_start = cx.leadership_start?;
         if cx.applied < self.awaited_index {
             return None;
         }
-        let timer = if self.due_since.is_none() { timer(cx) } else { None };
-        let announcement = self.must_announce_time.then_some(start.cluster_time);
-        let times = [cx.cluster_state.next_expiry(), timer, next_checkpoint(cx), announcement];
-        let earliest = times.into_iter().flatten().min()?;
-        let due_at = start.at + earliest.elapsed().saturating_sub(start.cluster_time.elapsed());
+        let timer_deadline = if self.due_since.is_none() { timer_deadline(cx) } else { None };
+        let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
+        let pending_times =
+            [cx.cluster_state.next_expiry(), timer_deadline, next_checkpoint(cx), announcement_time];
+        let earliest_time = pending_times.into_iter().flatten().min()?;
+        let due_at = leadership_start.at
+            + earliest_time.elapsed().saturating_sub(leadership_start.cluster_time.elapsed());
         Some(self.next_append_at.max(due_at))
     }
 
@@ -159,15 +162,15 @@ impl Part for LeaseTimer {
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
-        let is_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
-        if cx.leads() && (is_observed || next_checkpoint(cx).is_some()) {
+        let is_time_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
+        if cx.leads() && (is_time_observed || next_checkpoint(cx).is_some()) {
             self.append_time(cx);
         }
     }
 
     /// Appends an entry with the time if a session ends now, or lets a timer that is due wait for its turn.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due| due > cx.now) {
+        if self.deadline(cx).is_none_or(|due_at| due_at > cx.now) {
             return;
         }
         if self.due_since.is_none() && is_timer_due(cx) {

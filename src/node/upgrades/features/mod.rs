@@ -77,7 +77,7 @@ pub(in crate::node) struct Registrations {
     /// Time at which the leader of a new cluster tries it the next time.
     next_raise_at: Instant,
     /// Index of the last registration of each node that this leader has appended.
-    appended: SortedMap<NodeId, LogIndex>,
+    registration_indexes: SortedMap<NodeId, LogIndex>,
 }
 
 impl Registrations {
@@ -92,18 +92,22 @@ impl Registrations {
             return rejection;
         }
         let timeout = cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
-        let waited = self.collecting_since.map(|began| cx.now.saturating_since(began));
-        if waited.is_none_or(|waited| waited > timeout * REGISTRATION_RETRY_FACTOR) {
+        let collection_time = self.collecting_since.map(|began_at| cx.now.saturating_since(began_at));
+        if collection_time.is_none_or(|collection_time| collection_time > timeout * REGISTRATION_RETRY_FACTOR)
+        {
             self.collecting_since = Some(cx.now);
             self.last_request_at = None;
-        } else if waited.is_some_and(|waited| waited > timeout) {
+        } else if collection_time.is_some_and(|collection_time| collection_time > timeout) {
             return rejection;
         }
-        let asked = self.last_request_at.map(|asked| cx.now.saturating_since(asked));
-        if asked.is_none_or(|asked| asked >= cx.config.timing.heartbeat_interval) {
+        let since_last_request =
+            self.last_request_at.map(|since_last_request| cx.now.saturating_since(since_last_request));
+        if since_last_request
+            .is_none_or(|since_last_request| since_last_request >= cx.config.timing.heartbeat_interval)
+        {
             self.last_request_at = Some(cx.now);
             deregister_former_members(cx);
-            self.register(cx, own_features(cx));
+            self.register(cx, own_registration(cx));
         }
         Rejection::Busy
     }
@@ -143,9 +147,9 @@ impl Registrations {
     /// so duplicates would multiply.
     fn register(&mut self, cx: &mut Context, registration: Registration) {
         let node = registration.node;
-        if self.appended.get(&node).is_none_or(|index| *index <= cx.applied) {
+        if self.registration_indexes.get(&node).is_none_or(|index| *index <= cx.applied) {
             cx.propose_metadata(Command::RegisterNode(registration));
-            self.appended.insert(node, cx.last_index());
+            self.registration_indexes.insert(node, cx.last_index());
         }
     }
 }
@@ -162,12 +166,12 @@ impl Part for Registrations {
             return;
         }
         let Some(level) = initial_feature_level(cx) else { return };
-        let raised = try_to_raise(cx, level);
+        let raise_result = try_to_raise(cx, level);
         let timing = &cx.config.timing;
-        let is_proposed = raised == Ok(true);
+        let is_proposed = raise_result == Ok(true);
         let delay = if is_proposed { timing.election_timeout.end } else { timing.heartbeat_interval };
         self.next_raise_at = cx.now + delay;
-        if let Err(rejection) = raised {
+        if let Err(rejection) = raise_result {
             self.collect_registrations(cx, rejection);
         }
     }
@@ -186,23 +190,23 @@ impl Part for Registrations {
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all initial voters understand, as
 /// far as they have registered.
 fn initial_feature_level(cx: &Context) -> Option<u16> {
-    if !cx.leads() || !is_new(cx) {
+    if !cx.leads() || !is_new_cluster(cx) {
         return None;
     }
-    let registered = cx.metadata().nodes().map(|(_, record)| record.features);
-    let level = registered.fold(cx.supported_feature_level(), u16::min);
+    let registered_levels = cx.metadata().nodes().map(|(_, record)| record.features);
+    let level = registered_levels.fold(cx.supported_feature_level(), u16::min);
     (cx.metadata().feature_level() < level).then_some(level)
 }
 
-fn is_new(cx: &Context) -> bool {
-    cx.bootstrapped_at.is_some_and(|founded| {
-        cx.now < founded + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout() * BOOTSTRAP_WINDOW_FACTOR)
+fn is_new_cluster(cx: &Context) -> bool {
+    cx.bootstrapped_at.is_some_and(|bootstrapped_at| {
+        cx.now < bootstrapped_at + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout() * BOOTSTRAP_WINDOW_FACTOR)
     })
 }
 
 /// Returns whether this initial member expects its cluster to size the ring. A client that got the metadata now would use another size.
 pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
-    cx.virtual_nodes.is_some() && is_new(cx) && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
+    cx.virtual_nodes.is_some() && is_new_cluster(cx) && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
 }
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.
@@ -232,20 +236,20 @@ pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
 /// Returns the error if the cluster's feature level is higher than this node understands.
 pub(in crate::node) fn outdated(cx: &Context) -> Option<Outdated> {
     let level = cx.metadata().feature_level();
-    let understood = cx.supported_feature_level();
-    (level > understood).then_some(Outdated { level, understood })
+    let supported_level = cx.supported_feature_level();
+    (level > supported_level).then_some(Outdated { level, understood: supported_level })
 }
 
 /// Rejects a command that raises the feature level while a member has not registered: it may not understand the
 /// new level.
 pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
     let Proposal::Metadata(command) = proposal else { return Ok(()) };
-    let Command::SetFeatureLevel { to, .. } = &**command else { return Ok(()) };
+    let Command::SetFeatureLevel { to: target_level, .. } = &**command else { return Ok(()) };
     let Some(membership) = cx.membership() else { return Ok(()) };
     // Without partitioning, a node that was upgraded registers again only when it is asked to.
     let may_be_outdated = cx.config.partitioning.is_none();
     let is_unregistered = |node: &NodeId| {
-        cx.metadata().node(*node).is_none_or(|record| may_be_outdated && record.features < *to)
+        cx.metadata().node(*node).is_none_or(|record| may_be_outdated && record.features < *target_level)
     };
     let mut members = membership.members().chain(membership.learners().iter().copied());
     match members.find(is_unregistered) {
@@ -257,35 +261,35 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
 /// Proposes a higher feature level if all nodes support it. Returns whether they do.
 ///
 /// Only a new cluster gets to level 7 in this way, so this also sizes its ring.
-fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
-    let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
-    check_level_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
-    let is_understood = all_understand(cx, to);
-    if is_understood {
+fn try_to_raise(cx: &mut Context, target_level: u16) -> Result<bool, Rejection> {
+    let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
+    check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
+    let is_supported = all_support_level(cx, target_level);
+    if is_supported {
         if let Some(virtual_nodes) = cx.virtual_nodes
-            && to >= SIZED_RINGS
+            && target_level >= SIZED_RINGS
         {
             let entry = ControlEntry::SizeRing(virtual_nodes).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         }
-        cx.propose_metadata(raise);
+        cx.propose_metadata(raise_command);
     }
-    Ok(is_understood)
+    Ok(is_supported)
 }
 
 /// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
 /// metadata would reject the command.
-fn all_understand(cx: &Context, level: u16) -> bool {
+fn all_support_level(cx: &Context, level: u16) -> bool {
     let metadata = cx.metadata();
-    let mut listed = cx.cluster_state.directory().iter();
-    listed.all(|(node, _)| metadata.node(node).is_some())
+    let mut listed_nodes = cx.cluster_state.directory().iter();
+    listed_nodes.all(|(node, _)| metadata.node(node).is_some())
         && metadata.nodes().all(|(_, record)| record.features >= level)
 }
 
 /// Registers this node with the leader if it has no partitioning, because another node was registered. A weight of
 /// zero means that it can have no replicas.
 fn report_features(cx: &mut Context) {
-    let registration = Registration { weight: 0, ..own_features(cx) };
+    let registration = Registration { weight: 0, ..own_registration(cx) };
     let Some(leader) = cx.leader() else { return };
     if leader == cx.config.id {
         return;
@@ -296,7 +300,7 @@ fn report_features(cx: &mut Context) {
     }
 }
 
-fn own_features(cx: &Context) -> Registration {
+fn own_registration(cx: &Context) -> Registration {
     let node = cx.config.id;
     Registration {
         known: cx.metadata().node(node).map(|record| record.epoch),
@@ -314,11 +318,11 @@ fn is_registered(cx: &Context, registration: &Registration) -> bool {
 /// Deregisters former members, so that their feature levels do not block an upgrade.
 fn deregister_former_members(cx: &mut Context) {
     let Some(membership) = cx.membership() else { return };
-    let former: Vec<(NodeId, _)> = (cx.metadata().nodes())
+    let former_members: Vec<(NodeId, _)> = (cx.metadata().nodes())
         .filter(|(node, record)| !membership.contains(*node) && record.state == NodeState::Fenced)
         .map(|(node, record)| (node, record.epoch))
         .collect();
-    for (node, epoch) in former {
+    for (node, epoch) in former_members {
         cx.propose_metadata(Command::DeregisterNode { node, epoch });
     }
 }

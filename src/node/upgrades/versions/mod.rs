@@ -47,9 +47,9 @@ const NODES_MAX: usize = 16_384;
 /// Time for which a message of a node with another state machine counts as a problem.
 const PROBLEM_TTL: Duration = Duration::from_secs(10);
 /// Number of messages that are ignored from an initial member that has not introduced itself. Releases before 0.1.2 never do.
-const UNINTRODUCED_MAX: u32 = 8;
+const IGNORED_MESSAGES_MAX: u32 = 8;
 /// Factor of the longest election timeout for which the leader of a new cluster waits for the versions of its members.
-const FIRST_VERSION_FACTOR: u32 = 4;
+const VERSION_WAIT_FACTOR: u32 = 4;
 /// Maximum number of versions that a new cluster activates in one step.
 const VERSIONS_AT_ONCE: usize = 256;
 /// The version of the state machine with which each cluster begins.
@@ -62,9 +62,9 @@ pub(in crate::node) struct BinaryVersions {
     pub(in crate::node) own: Rules,
     /// Hash of the initial state, if this node started as an initial member with peers.
     initial_state_hash: Option<u64>,
-    known: SortedMap<NodeId, PeerBinary>,
+    peer_binaries: SortedMap<NodeId, PeerBinary>,
     /// Number of messages that were ignored from each initial member that has not introduced itself.
-    unintroduced: SortedMap<NodeId, u32>,
+    ignored_counts: SortedMap<NodeId, u32>,
     /// Time before which this leader does not look for the next version again.
     next_check_at: Instant,
     /// The version that this leader last appended to the log. It may not be active yet.
@@ -92,25 +92,25 @@ struct PeerBinary {
 pub(in crate::node) fn check_log_versions(
     rules: &Rules,
     recovered_log: &Recovered,
-    is_forced: bool,
+    includes_uncommitted: bool,
 ) -> Result<(), StartError> {
     let mut in_force = ClusterState::rules_in(&recovered_log.snapshot.state)?;
     // The first error of a replayed version. That of the final version takes precedence.
-    let mut replayable = Ok(());
+    let mut replay_check = Ok(());
     if recovered_log.snapshot.at != BIRTH {
-        replayable = rules.check_replay(in_force.as_ref());
+        replay_check = rules.check_replay(in_force.as_ref());
     }
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
         match ControlEntry::read(content) {
-            Some(ControlEntry::InForce(next))
-                if is_forced || entry.at.index <= recovered_log.hard_state.commit =>
+            Some(ControlEntry::InForce(next_rules))
+                if includes_uncommitted || entry.at.index <= recovered_log.hard_state.commit =>
             {
-                in_force = Some(next);
+                in_force = Some(next_rules);
             }
             Some(_) => {}
-            None if replayable.is_ok() && command_in(content).is_some() => {
-                replayable = rules.check_replay(in_force.as_ref())
+            None if replay_check.is_ok() && command_in(content).is_some() => {
+                replay_check = rules.check_replay(in_force.as_ref())
             }
             None => {}
         }
@@ -118,22 +118,23 @@ pub(in crate::node) fn check_log_versions(
     if let Some(in_force) = &in_force {
         rules.check(in_force)?;
     }
-    Ok(replayable?)
+    Ok(replay_check?)
 }
 
 /// Returns whether the cluster has applied no command. Those before the first active version used version 1.
-fn is_new(cx: &Context) -> bool {
-    cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH)
+fn is_new_cluster(cx: &Context) -> bool {
+    cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at == BIRTH)
 }
 
-/// Like [`is_new`], but an initial member also knows that its own snapshots have no command.
+/// Like [`is_new_cluster`], but an initial member also knows that its own snapshots have no command.
 fn awaits_first_command(cx: &Context) -> bool {
-    is_new(cx) || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
+    is_new_cluster(cx)
+        || (cx.bootstrapped_at.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
 }
 
 impl BinaryVersions {
-    pub(in crate::node) fn start(own: Rules) -> BinaryVersions {
-        BinaryVersions { own, ..BinaryVersions::default() }
+    pub(in crate::node) fn start(own_rules: Rules) -> BinaryVersions {
+        BinaryVersions { own: own_rules, ..BinaryVersions::default() }
     }
 
     /// Hashes the state with which this node would bootstrap a cluster.
@@ -185,17 +186,18 @@ impl BinaryVersions {
         from: NodeId,
         introduction: Introduction,
     ) {
-        let Introduction { boot, rules, initial_state: initial, wants_reply } = introduction;
+        let Introduction { boot, rules, initial_state: initial_state_hash, wants_reply } = introduction;
         if wants_reply {
             self.send_introduction(cx, from);
         }
-        if self.known.len() >= NODES_MAX && !self.known.contains_key(&from) {
+        if self.peer_binaries.len() >= NODES_MAX && !self.peer_binaries.contains_key(&from) {
             return;
         }
-        if let Some(binary) = self.known.get_mut(&from) {
+        if let Some(binary) = self.peer_binaries.get_mut(&from) {
             // A node that was asked again may not have changed.
             if binary.rules == rules
-                && initial.is_none_or(|initial| binary.initial_state_hash == Some(initial))
+                && initial_state_hash
+                    .is_none_or(|initial_state_hash| binary.initial_state_hash == Some(initial_state_hash))
             {
                 binary.boot = boot;
                 binary.is_doubted = false;
@@ -210,12 +212,12 @@ impl BinaryVersions {
         let binary = PeerBinary {
             boot,
             rules,
-            initial_state_hash: initial,
+            initial_state_hash,
             is_doubted: false,
             last_ignored_at: None,
             next_request_at: cx.now,
         };
-        self.known.insert(from, binary);
+        self.peer_binaries.insert(from, binary);
         if cx.leads() {
             self.next_check_at = cx.now;
         }
@@ -233,20 +235,20 @@ impl BinaryVersions {
     ) -> bool {
         let is_bootstrapping_peer =
             matches!(message, PeerMessage::Formation(message) if message.standing().is_bootstrapping());
-        let Some(binary) = self.known.get(&from) else {
+        let Some(binary) = self.peer_binaries.get(&from) else {
             return is_bootstrapping_peer && self.awaits_introduction(cx, from);
         };
-        let is_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
-        let differs = !binary.rules.is_same_machine(&self.own)
+        let acts_as_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
+        let has_other_machine = !binary.rules.is_same_machine(&self.own)
             || (is_bootstrapping_peer && self.has_other_initial_state(cx, binary));
-        if !is_member || !differs {
+        if !acts_as_member || !has_other_machine {
             return false;
         }
         if let PeerMessage::Formation(formation::Message::Greeting { address, .. }) = message {
             // The other node is to learn why it gets no answer.
             cx.add_temporary_peer(from, address);
         }
-        let binary = self.known.get_mut(&from).expect("it was found above");
+        let binary = self.peer_binaries.get_mut(&from).expect("it was found above");
         let is_first_in_a_while =
             binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > PROBLEM_TTL);
         binary.last_ignored_at = Some(cx.now);
@@ -263,22 +265,23 @@ impl BinaryVersions {
 
     /// Returns whether this initial member ignores a message of another one, because it does not know its initial state yet.
     fn awaits_introduction(&mut self, cx: &mut Context, from: NodeId) -> bool {
-        if self.initial_state_hash(cx).is_none() || self.unintroduced.len() >= NODES_MAX {
+        if self.initial_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
             return false;
         }
-        let ignored = self.unintroduced.entry(from).or_default();
-        let awaits = *ignored < UNINTRODUCED_MAX;
-        if awaits {
-            *ignored += 1;
+        let ignored_count = self.ignored_counts.entry(from).or_default();
+        let is_still_waiting = *ignored_count < IGNORED_MESSAGES_MAX;
+        if is_still_waiting {
+            *ignored_count += 1;
             self.request_introduction(cx, from);
         }
-        awaits
+        is_still_waiting
     }
 
     /// Returns whether another initial member has another initial state. Binaries that lack version 1 may encode it differently.
     fn has_other_initial_state(&self, cx: &Context, binary: &PeerBinary) -> bool {
-        let has_first = |rules: &Rules| rules.versions().contains(&FIRST_VERSION);
-        let is_comparable = binary.rules == self.own || (has_first(&binary.rules) && has_first(&self.own));
+        let has_first_version = |rules: &Rules| rules.versions().contains(&FIRST_VERSION);
+        let is_comparable =
+            binary.rules == self.own || (has_first_version(&binary.rules) && has_first_version(&self.own));
         if !is_comparable {
             return false;
         }
@@ -287,21 +290,22 @@ impl BinaryVersions {
     }
 
     fn report_other_machine(&self, cx: &mut Context) {
-        if let Some(refusal) = self.other_machine(cx) {
+        if let Some(refusal) = self.other_machine_refusal(cx) {
             cx.event(Event::FormationRefused(refusal));
         }
     }
 
     /// Returns the message for operators about a node with another state machine, if there is one.
-    pub(in crate::node) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
+    pub(in crate::node) fn other_machine_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
         // A node without a cluster waits for this one, which does not answer.
         let is_problem = |binary: &PeerBinary| {
             !binary.rules.is_same_machine(&self.own)
                 && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
         };
-        let Some((peer, binary)) = self.known.iter().find(|(_, binary)| is_problem(binary)) else {
-            let (peer, _) = self.known.iter().find(|(_, binary)| self.has_other_initial_state(cx, binary))?;
+        let Some((peer, binary)) = self.peer_binaries.iter().find(|(_, binary)| is_problem(binary)) else {
+            let (peer, _) =
+                self.peer_binaries.iter().find(|(_, binary)| self.has_other_initial_state(cx, binary))?;
             let reason = "the initial states of the two state machines differ: start all founders with the same state, \
                           and import data with commands";
             return Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() });
@@ -319,21 +323,21 @@ impl BinaryVersions {
         if self.own.name().is_none() || cx.metadata().feature_level() < MACHINE_VERSIONS {
             return Some(Ok(()));
         }
-        let Some(binary) = self.trusted(node) else {
+        let Some(binary) = self.trusted_binary(node) else {
             self.request_introduction(cx, node);
             return None;
         };
         let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended);
-        let verdict = if binary.rules.is_same_machine(&self.own) {
+        let compatibility = if binary.rules.is_same_machine(&self.own) {
             in_force.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
             Err(OtherRules::between(&self.own, &binary.rules))
         };
-        if verdict.is_err() {
+        if compatibility.is_err() {
             // The node may have been restarted with another binary, whose introduction was lost.
             self.request_introduction(cx, node);
         }
-        Some(verdict)
+        Some(compatibility)
     }
 
     fn next_rules(&self, cx: &Context) -> Next {
@@ -342,27 +346,28 @@ impl BinaryVersions {
 
     fn rules_after(&self, cx: &Context, in_force: Option<&RulesInForce>) -> Next {
         let Some(membership) = cx.membership() else { return Next::None };
-        let members: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
-        self.own.next(in_force, &members, is_new(cx))
+        let member_rules: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
+        self.own.next(in_force, &member_rules, is_new_cluster(cx))
     }
 
     /// Appends the next version. A new cluster gets all later ones that its members support, too, each with an entry of
     /// its own, so that the state machine is called for every step.
-    fn append_versions(&mut self, cx: &mut Context, first: RulesInForce) {
-        let later = |last: &RulesInForce| match self.rules_after(cx, Some(last)) {
-            Next::Ready(next) if awaits_first_command(cx) => Some(next),
+    fn append_versions(&mut self, cx: &mut Context, first_rules: RulesInForce) {
+        let next_ready_rules = |last_rules: &RulesInForce| match self.rules_after(cx, Some(last_rules)) {
+            Next::Ready(next_rules) if awaits_first_command(cx) => Some(next_rules),
             Next::Ready(_) | Next::Waits(_) | Next::None => None,
         };
-        let versions: Vec<_> = core::iter::successors(Some(first), later).take(VERSIONS_AT_ONCE).collect();
+        let versions: Vec<_> =
+            core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_AT_ONCE).collect();
         for version in versions {
-            let before = cx.last_index();
+            let previous_last_index = cx.last_index();
             cx.handle_raft(raft::Input::Note(ControlEntry::InForce(version.clone()).seal(cx.cluster_time())));
             // Raft drops the entry while too much is uncommitted.
-            if cx.last_index() == before {
+            if cx.last_index() == previous_last_index {
                 return;
             }
             self.last_appended = Some(version);
-            cx.access.activation = cx.last_index();
+            cx.access.last_activation_index = cx.last_index();
         }
     }
 
@@ -370,19 +375,20 @@ impl BinaryVersions {
         if node == cx.config.id {
             return Some(&self.own);
         }
-        self.trusted(node).map(|binary| &binary.rules)
+        self.trusted_binary(node).map(|binary| &binary.rules)
     }
 
-    fn trusted(&self, node: NodeId) -> Option<&PeerBinary> {
-        let binary = self.known.get(&node)?;
+    fn trusted_binary(&self, node: NodeId) -> Option<&PeerBinary> {
+        let binary = self.peer_binaries.get(&node)?;
         if binary.is_doubted { None } else { Some(binary) }
     }
 
     /// Returns the members that are not known to support these rules.
-    fn lacking(&self, cx: &Context, next: &RulesInForce) -> Vec<NodeId> {
-        let lacks = |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next));
+    fn members_lacking(&self, cx: &Context, next_rules: &RulesInForce) -> Vec<NodeId> {
+        let lacks_rules =
+            |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next_rules));
         let Some(membership) = cx.membership() else { return Vec::new() };
-        membership.members().filter(lacks).collect()
+        membership.members().filter(lacks_rules).collect()
     }
 
     /// Returns the members for which this leader waits before it raises the version.
@@ -391,7 +397,7 @@ impl BinaryVersions {
             return Vec::new();
         }
         match self.next_rules(cx) {
-            Next::Waits(next) => self.lacking(cx, &next),
+            Next::Waits(next_rules) => self.members_lacking(cx, &next_rules),
             Next::None | Next::Ready(_) => Vec::new(),
         }
     }
@@ -406,13 +412,14 @@ impl BinaryVersions {
         if !awaits_first_command(cx) || *self.own.versions().end() == FIRST_VERSION {
             return false;
         }
-        let last = self.last_appended.as_ref().or(cx.cluster_state.rules());
-        let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
+        let last_rules = self.last_appended.as_ref().or(cx.cluster_state.rules());
+        let has_next_version =
+            last_rules.is_none() || matches!(self.rules_after(cx, last_rules), Next::Ready(_));
         let is_new_leader = cx
             .leadership_start
-            .is_some_and(|start| cx.now < start.at + cx.election_timeout() * FIRST_VERSION_FACTOR);
+            .is_some_and(|start| cx.now < start.at + cx.election_timeout() * VERSION_WAIT_FACTOR);
         let may_activate = cx.metadata().feature_level() >= MACHINE_VERSIONS || is_raising_first_level(cx);
-        has_next && may_activate && is_new_leader
+        has_next_version && may_activate && is_new_leader
     }
 
     /// Checks that this binary supports the version that was active when a snapshot was taken.
@@ -428,15 +435,15 @@ impl BinaryVersions {
 impl Part for BinaryVersions {
     /// Returns the time at which this leader looks for the next version.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let has_next = cx.leads()
+        let has_next_version = cx.leads()
             && cx.metadata().feature_level() >= MACHINE_VERSIONS
             && self.own.is_ahead_of(cx.cluster_state.rules());
-        has_next.then_some(self.next_check_at)
+        has_next_version.then_some(self.next_check_at)
     }
 
     /// Puts the next version into force if all members support it, or asks those of which it is not known.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due| due > cx.now) {
+        if self.deadline(cx).is_none_or(|due_at| due_at > cx.now) {
             return;
         }
         let is_urgent = self.is_choosing_first_version(cx);
@@ -448,9 +455,9 @@ impl Part for BinaryVersions {
         }
         match self.next_rules(cx) {
             Next::None => {}
-            Next::Ready(next) => self.append_versions(cx, next),
-            Next::Waits(next) => {
-                for node in self.lacking(cx, &next) {
+            Next::Ready(next_rules) => self.append_versions(cx, next_rules),
+            Next::Waits(next_rules) => {
+                for node in self.members_lacking(cx, &next_rules) {
                     self.request_introduction(cx, node);
                 }
             }

@@ -304,7 +304,7 @@ fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
     for node in (2..).take(NODES_MAX + 1) {
         versions.handle_introduction(&mut cx, id(node), introduction(1));
     }
-    assert_eq!(versions.known.len(), NODES_MAX);
+    assert_eq!(versions.peer_binaries.len(), NODES_MAX);
     versions.handle_introduction(&mut cx, id(2), introduction(2));
     assert_eq!(versions.rules_of(&cx, id(2)), Some(&store(2).rules));
 }
@@ -313,7 +313,7 @@ fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
 fn founder_awaits_a_bounded_number_of_introductions() {
     let mut node = start(Durable::default(), Instant::ORIGIN);
     let versions = &mut node.core.state.binary_versions;
-    versions.unintroduced = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
+    versions.ignored_counts = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
     assert_eq!([2, 3].map(|other| versions.awaits_introduction(&mut node.core.cx, id(other))), [true, false]);
-    assert_eq!(versions.unintroduced.len(), NODES_MAX);
+    assert_eq!(versions.ignored_counts.len(), NODES_MAX);
 }

@@ -32,7 +32,7 @@ use crate::raft::{self, MEMBERS_MAX};
 /// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
 const RETIREMENT_DELAY_MILLIS: usize = 30_000;
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
-const TICK: Duration = Duration::from_secs(60);
+const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
@@ -41,13 +41,13 @@ pub(super) fn retirement_delay() -> Duration {
     Duration::from_millis(to_u64(Knob::ReplacementMillis.or(RETIREMENT_DELAY_MILLIS)))
 }
 
-/// Answers a member or an operator. `active` has the members that this leader has heard recently.
+/// Answers a member or an operator. `active_members` has the members that this leader has heard recently.
 pub(in crate::node) fn answer_enrollment(
     cx: &mut Context,
-    active: &BTreeSet<NodeId>,
+    active_members: &BTreeSet<NodeId>,
     request: EnrollmentRequest,
 ) -> Reply {
-    let answer = match request {
+    let response = match request {
         EnrollmentRequest::Change(Change::Certify(_, certificate))
             if certificate.len() > CERTIFICATE_BYTES_MAX =>
         {
@@ -55,10 +55,11 @@ pub(in crate::node) fn answer_enrollment(
         }
         EnrollmentRequest::Uncertified => {
             let admissions = cx.cluster_state.enrollment().admissions.iter();
-            let uncertified = admissions
-                .filter(|(node, open)| open.certificate.is_none() && !cx.is_revoked_outsider(**node));
+            let uncertified = admissions.filter(|(node, admission)| {
+                admission.certificate.is_none() && !cx.is_revoked_outsider(**node)
+            });
             Ok(EnrollmentResponse::Uncertified(
-                uncertified.map(|(node, open)| (*node, open.clone())).collect(),
+                uncertified.map(|(node, admission)| (*node, admission.clone())).collect(),
             ))
         }
         EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
@@ -76,10 +77,10 @@ pub(in crate::node) fn answer_enrollment(
             Err(JoinRefusal::Forged)
         }
         EnrollmentRequest::Admit(joiner) | EnrollmentRequest::AdmitProved(joiner, _) => {
-            admit_joiner(cx, active, joiner)
+            admit_joiner(cx, active_members, joiner)
         }
     };
-    cx.node_reply(&NodeReply::Enrollment(&answer.unwrap_or_else(EnrollmentResponse::Refused)))
+    cx.node_reply(&NodeReply::Enrollment(&response.unwrap_or_else(EnrollmentResponse::Refused)))
 }
 
 /// Checks that a joining node may apply. Returns its ID if it has been admitted before.
@@ -103,7 +104,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
         Some(_) | None => BTreeSet::new(),
     };
     let admissions_at_address =
-        enrollment.admissions.iter().filter(|(_, open)| open.joiner.address == joiner.address);
+        enrollment.admissions.iter().filter(|(_, admission)| admission.joiner.address == joiner.address);
     let inherited_members: BTreeSet<NodeId> =
         admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
     let is_replaced = |member: &NodeId| match cx.address_of(*member) {
@@ -129,69 +130,73 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
 }
 
 fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, JoinRefusal> {
-    let earlier = check_joiner(cx, joiner)?;
+    let earlier_id = check_joiner(cx, joiner)?;
     let enrollment = cx.cluster_state.enrollment();
     let replaced_members = replaced_members(cx, joiner);
     // A node that applies again may name its own ID.
-    let named_id = if joiner.replaces == earlier { None } else { joiner.replaces };
+    let named_id = if joiner.replaces == earlier_id { None } else { joiner.replaces };
     if let Some(named_id) = named_id
         && !cx.was_ever_member(named_id)
         && Some(named_id) > enrollment.last
     {
         return Err(JoinRefusal::NoSuchNode(named_id));
     }
-    if let Some((node, open)) = enrollment.admission_of(joiner)
+    if let Some((node, admission)) = enrollment.admission_of(joiner)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
         let is_new_predecessor = |member| cx.is_member(member) && !replaced_members.contains(&member);
-        if open.joiner.address != joiner.address || named_id.is_some_and(is_new_predecessor) {
+        if admission.joiner.address != joiner.address || named_id.is_some_and(is_new_predecessor) {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
     // A standby that has replaced a voter is still listed as a standby.
-    let former = replaced_members.last().map(|node| ReplacedMember {
+    let replaced_member = replaced_members.last().map(|node| ReplacedMember {
         node: *node,
-        votes: cx.is_voter(*node) || cx.member_record(*node).is_none_or(|listing| listing.votes),
+        votes: cx.is_voter(*node) || cx.member_record(*node).is_none_or(|member_record| member_record.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
     });
-    Ok(EnrollmentResponse::Preview(former))
+    Ok(EnrollmentResponse::Preview(replaced_member))
 }
 
 fn admit_joiner(
     cx: &mut Context,
-    active: &BTreeSet<NodeId>,
+    active_members: &BTreeSet<NodeId>,
     mut joiner: JoiningNode,
 ) -> Result<EnrollmentResponse, JoinRefusal> {
     let enrollment = cx.cluster_state.enrollment();
     let directory = cx.cluster_state.directory();
     let membership = cx.membership().expect("only a leader admits a node");
     let earlier_admission = match check_joiner(cx, &joiner)? {
-        Some(node) => enrollment.admissions.get(&node).map(|open| (node, open)),
+        Some(node) => enrollment.admissions.get(&node).map(|admission| (node, admission)),
         None => None,
     };
     let replaced_members = replaced_members(cx, &joiner);
-    let earlier_predecessor = earlier_admission.and_then(|(_, open)| open.joiner.replaces);
+    let earlier_predecessor = earlier_admission.and_then(|(_, admission)| admission.joiner.replaces);
     joiner.replaces = replaced_members.last().copied().or(earlier_predecessor);
-    if let Some((node, open)) = earlier_admission {
-        joiner.token = open.joiner.token;
-        if open.joiner == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
+    if let Some((node, admission)) = earlier_admission {
+        joiner.token = admission.joiner.token;
+        if admission.joiner == joiner || cx.metadata().feature_level() < ADMISSION_UPDATES {
             let addresses = membership.members().filter_map(|member| cx.address_of(member));
-            return Ok(EnrollmentResponse::Admitted(node, open.certificate.clone(), addresses.collect()));
+            return Ok(EnrollmentResponse::Admitted(
+                node,
+                admission.certificate.clone(),
+                addresses.collect(),
+            ));
         }
     }
-    if let Some(running) = active.intersection(&replaced_members).next() {
-        return Err(JoinRefusal::StillAnswers(*running));
+    if let Some(active_member) = active_members.intersection(&replaced_members).next() {
+        return Err(JoinRefusal::StillAnswers(*active_member));
     }
     if let Some((node, _)) = earlier_admission {
         return enroll(cx, Change::Amend(node, joiner));
     }
-    let departed = membership.removed().iter().chain(membership.suspended().keys()).copied();
-    let known = membership
+    let departed_ids = membership.removed().iter().chain(membership.suspended().keys()).copied();
+    let known_ids = membership
         .members()
-        .chain(departed)
+        .chain(departed_ids)
         .chain(directory.iter().map(|(node, _)| node))
         .chain(enrollment.last);
-    let highest_used_id = known.max().max(last_id_before(cx.applied));
+    let highest_used_id = known_ids.max().max(last_id_before(cx.applied));
     let next_id = |node: &NodeId| NodeId::new(node.value().checked_add(1)?);
     let mut unused_ids = core::iter::successors(highest_used_id, next_id).skip(1);
     if membership.members().count() >= MEMBERS_MAX {
@@ -206,13 +211,13 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
     let Some(membership) = cx.membership() else { return Vec::new() };
     let enrollment = cx.cluster_state.enrollment();
     let mut joins = Vec::new();
-    for (node, open) in enrollment.admissions.iter() {
+    for (node, admission) in enrollment.admissions.iter() {
         if membership.removed().contains(node) {
             continue;
         }
         let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
         let stage = if !membership.has_known(*node) {
-            if open.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
+            if admission.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
         } else if replaces.is_empty() {
             continue;
         } else if replaces.iter().any(|former| membership.is_member_or_suspended(*former)) {
@@ -220,7 +225,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
         } else {
             JoinStage::Replicas
         };
-        joins.push(PendingJoin { node: *node, address: open.joiner.address.clone(), replaces, stage });
+        joins.push(PendingJoin { node: *node, address: admission.joiner.address.clone(), replaces, stage });
     }
     joins
 }
@@ -238,41 +243,43 @@ fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRe
 
 /// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time.
 ///
-/// `steady` has the members that have answered throughout the last [`retirement_delay`].
-pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
+/// `steady_members` has the members that have answered throughout the last [`retirement_delay`].
+pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;
     }
     let now = cx.cluster_time().elapsed();
-    let logged = cx.cluster_state.time().elapsed();
+    let logged_time = cx.cluster_state.time().elapsed();
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
     let is_settled = |node: NodeId, former: NodeId| {
         if membership.is_member_or_suspended(former) {
-            steady.contains(&former)
+            steady_members.contains(&former)
         } else {
             !has_replicas_for(cx, former, node)
         }
     };
-    let complete = enrollment.admissions.keys().find(|node| {
+    let completed_node = enrollment.admissions.keys().find(|node| {
         membership.has_known(**node)
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
     // The time is logged at the first expiry, and at least once in each interval.
-    let next_tick_at = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min);
-    let is_missing = |former: NodeId| membership.is_member_or_suspended(former) && !steady.contains(&former);
+    let next_tick_at =
+        enrollment.expiries(logged_time).fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
+    let is_missing =
+        |former: NodeId| membership.is_member_or_suspended(former) && !steady_members.contains(&former);
     // The admission of a removed node still links its successor to its predecessors.
-    let joining = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
-    let needed: BTreeSet<NodeId> =
-        joining.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
-    let expiring = enrollment.admissions.iter().find(|(node, open)| {
-        let is_awaited = needed.contains(node) && enrollment.predecessors(**node).any(is_missing);
-        is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
+    let joining_nodes = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
+    let linked_nodes: BTreeSet<NodeId> =
+        joining_nodes.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
+    let expiring_admission = enrollment.admissions.iter().find(|(node, admission)| {
+        let is_awaited = linked_nodes.contains(node) && enrollment.predecessors(**node).any(is_missing);
+        is_awaited && admission.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
     });
-    let change = if let Some(node) = complete {
+    let change = if let Some(node) = completed_node {
         Change::Close(*node)
-    } else if let Some((node, open)) = expiring {
-        Change::Amend(*node, open.joiner.clone())
+    } else if let Some((node, admission)) = expiring_admission {
+        Change::Amend(*node, admission.joiner.clone())
     } else if next_tick_at <= now {
         Change::Tick
     } else {
@@ -284,22 +291,24 @@ pub(super) fn review_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
 
 /// Returns whether a node has a partition of which no other one is in sync.
 pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
-    let mut held = cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
-    held.any(|partition| partition.in_sync.iter().all(|other| *other == node))
+    let mut hosted_partitions =
+        cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
+    hosted_partitions.any(|partition| partition.in_sync.iter().all(|replica| *replica == node))
 }
 
 /// Returns whether a former member has a replica that its successor can still take over.
 pub(in crate::node) fn has_replicas_for(cx: &Context, former: NodeId, successor: NodeId) -> bool {
-    let mut held = cx.metadata().partitions_of(former).filter_map(|id| cx.metadata().partition(id));
-    held.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
+    let mut hosted_partitions =
+        cx.metadata().partitions_of(former).filter_map(|id| cx.metadata().partition(id));
+    hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
 }
 
 /// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
-pub(in crate::node) fn superseded(cx: &Context) -> BTreeSet<NodeId> {
+pub(in crate::node) fn superseded_learners(cx: &Context) -> BTreeSet<NodeId> {
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let enrollment = cx.cluster_state.enrollment();
-    let arrived = enrollment.admissions.keys().filter(|node| membership.contains(**node));
-    let replaced_members = arrived.flat_map(|node| enrollment.predecessors(*node));
+    let joined_nodes = enrollment.admissions.keys().filter(|node| membership.contains(**node));
+    let replaced_members = joined_nodes.flat_map(|node| enrollment.predecessors(*node));
     replaced_members.filter(|former| membership.learners().contains(former)).collect()
 }
 

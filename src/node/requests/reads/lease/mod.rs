@@ -52,17 +52,17 @@ pub(in crate::node) struct Lease {
 pub(super) fn next_lease(cx: &Context) -> Option<Lease> {
     let term = cx.soft_state()?.term;
     let is_allowed = cx.config.limits.lease_reads && voters_keep_promises(cx);
-    let expires_at = cx.now + length(cx.config.timing.election_timeout.start);
+    let expires_at = cx.now + lease_duration(cx.config.timing.election_timeout.start);
     is_allowed.then_some(Lease { term, expires_at })
 }
 
 /// Returns whether a lease that ends after `remaining` should be renewed.
 pub(super) fn is_renewal_due(cx: &Context, remaining: Duration) -> bool {
-    remaining < length(cx.config.timing.election_timeout.start) / 2
+    remaining < lease_duration(cx.config.timing.election_timeout.start) / 2
 }
 
 /// Returns the length of a lease. Zero if the shortest election timeout is too short for one.
-fn length(shortest_timeout: Duration) -> Duration {
+fn lease_duration(shortest_timeout: Duration) -> Duration {
     (shortest_timeout * 9 / 10).saturating_sub(TICK * 2)
 }
 

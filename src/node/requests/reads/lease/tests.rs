@@ -110,8 +110,8 @@ fn a_lease_ends_in_time_unless_a_read_in_its_second_half_renews_it() {
 
 #[test]
 fn a_lease_is_shorter_than_the_election_timeout_and_a_very_short_timeout_gives_none() {
-    assert_eq!(length(Duration::from_millis(500)), LENGTH);
-    assert_eq!(length(Duration::from_millis(20)), Duration::ZERO);
+    assert_eq!(lease_duration(Duration::from_millis(500)), LENGTH);
+    assert_eq!(lease_duration(Duration::from_millis(20)), Duration::ZERO);
 }
 
 #[test]
