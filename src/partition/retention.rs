@@ -126,7 +126,7 @@ impl Chunks {
         self.add(first, end, length, time, WallSeconds::UNKNOWN);
     }
 
-    /// Appends a batch whose header has the timestamp `timestamp`. Its age counts from `written_at`, which may be unknown.
+    /// Appends a batch with `timestamp` in its header. Its age counts from `written_at`, which may be unknown.
     fn add(
         &mut self,
         first: Offset,

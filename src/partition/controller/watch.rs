@@ -158,7 +158,7 @@ impl Watch {
         }
     }
 
-    /// Returns the number of recent fencings. It is halved for each period `half_life` since the last one.
+    /// Returns the number of recent fencings. It is halved for each `half_life` since the last fencing.
     pub(super) fn flaps_now(&self, now: Instant, half_life: Duration) -> u32 {
         let time_since_fencing =
             self.last_fenced_at.map_or(Duration::ZERO, |fenced_at| now.saturating_since(fenced_at));

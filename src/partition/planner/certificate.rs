@@ -144,7 +144,7 @@ fn highest_load(board: &Board<'_>, amounts: &[u64]) -> u64 {
     let total_amount: u128 = recipients().map(|node| u128::from(amounts[node])).sum();
     let total_weight: u128 = recipients().map(|node| u128::from(board.node_entries[node].weight)).sum();
     let load_in_millionths = |node: usize| {
-        // The node's share is `total * weight / weights`. Both sides of the ratio are multiplied by `total_weight`.
+        // The node's share is `total_amount * weight / total_weight`. Both sides of the ratio are multiplied by `total_weight`.
         let scaled_share = total_amount * u128::from(board.node_entries[node].weight);
         let scaled_amount = u128::from(amounts[node]) * total_weight;
         scaled_amount * 1_000_000 / scaled_share.max(1)

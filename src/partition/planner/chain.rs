@@ -85,7 +85,7 @@ impl Frontier<'_> {
 
     /// Reaches other nodes by rounding.
     ///
-    /// If the share of `rounded_up_node` is rounded up, `rounded_up_node` can keep what it gets. Another node's share is then rounded down, and
+    /// With its share rounded up, `rounded_up_node` can keep what it gets. Another node's share is then rounded down, and
     /// that node has one too many if it was at its quota.
     fn reach_by_rounding(&mut self, rounded_up_node: u32) {
         let quotas = self.quotas;

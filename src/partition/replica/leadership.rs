@@ -70,7 +70,7 @@ pub(super) struct ReportedOffset {
 }
 
 impl ReportedOffset {
-    /// Returns the report that follows the one `previous`.
+    /// Returns the report that follows `previous`.
     pub(super) fn next(
         previous: Option<ReportedOffset>,
         now: Instant,

@@ -124,7 +124,7 @@ impl Question {
         }
     }
 
-    /// Makes the append of a batch conditional on the log containing the batch `preceding_batch`. Other requests are unchanged.
+    /// Makes the append of a batch conditional on the log containing `preceding_batch`. Other requests are unchanged.
     #[cfg(feature = "quic-base")]
     pub(crate) fn after(self, preceding_batch: Option<Stamp>) -> Question {
         match (self, preceding_batch) {

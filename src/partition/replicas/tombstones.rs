@@ -80,7 +80,7 @@ impl Tombstones {
         self.has_untimed_deletion || !self.deletions.is_empty()
     }
 
-    /// Handles a new start of the partition's log. Returns the changes of the tombstone log, if the deletion `writes_tombstones`.
+    /// Handles a new start of the partition's log. Returns the changes of the tombstone log, or none unless `writes_tombstones`.
     pub(super) fn trim(
         &mut self,
         start: Offset,

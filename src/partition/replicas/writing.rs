@@ -47,7 +47,7 @@ impl Replicas {
         core::mem::take(&mut self.deleted_bytes)
     }
 
-    /// Returns whether the disk is full, or would have too many bytes to write with `additional_bytes` additional ones.
+    /// Returns whether the disk is full, or would have too many bytes to write after adding `additional_bytes`.
     pub(super) fn is_disk_busy(&self, additional_bytes: usize) -> bool {
         let unwritten_bytes = self.open_bytes + self.in_flight_bytes + additional_bytes;
         unwritten_bytes > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
