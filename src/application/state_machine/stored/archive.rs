@@ -291,7 +291,7 @@ impl DatabaseHandle {
             if engine.settings.copy_method == CopyMethod::File && engine.header.head.call_count > 0 {
                 return Err("an import needs an empty database; move this one away".into());
             }
-            let state = importer.machine().snapshot();
+            let state = importer.snapshot();
             engine.move_to_snapshot(
                 Revision { call_count: 1, chain_hash: xxh3_64_with_seed(&state, index.value()), index },
                 version,

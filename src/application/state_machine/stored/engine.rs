@@ -21,7 +21,6 @@ use super::transaction::{OpenTransaction, SyncMode};
 use super::transfer_source::{Receiver, TransferSource};
 use super::views::{OpenView, Views};
 use crate::application::rules::FIRST_VERSION;
-use crate::application::state_machine::interface::StateMachine;
 use crate::application::state_machine::panics::{CallError, catch_panic};
 use crate::application::state_machine::restore_error::RestoreError;
 use crate::base::id::{LogIndex, NodeId};
@@ -279,12 +278,12 @@ impl Engine {
     }
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
-    pub(super) fn importing_machine(&mut self) -> Result<&mut dyn StateMachine, RestoreError> {
+    pub(super) fn active_importer(&mut self) -> Result<&mut dyn Importer, RestoreError> {
         if self.import_phase != ImportPhase::Off
             && let Some(importer) = &mut self.importer
         {
             self.import_phase = ImportPhase::Loaded;
-            return Ok(importer.machine());
+            return Ok(importer.as_mut());
         }
         Err(RestoreError(STATE_IN_MEMORY_ERROR.to_owned()))
     }
@@ -292,7 +291,7 @@ impl Engine {
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
     pub(super) fn call(&mut self, call: Call) -> DatabaseResult<Bytes> {
         if self.import_phase != ImportPhase::Off {
-            return call.execute_in_memory(self.importing_machine()?);
+            return self.active_importer()?.execute(&call);
         }
         if !self.position.is_usable() {
             return Err("the database does not have the state that the command follows".into());
@@ -322,7 +321,7 @@ impl Engine {
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
     pub(super) fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
         if self.import_phase != ImportPhase::Off {
-            return Ok(self.importing_machine()?.next_deadline());
+            return Ok(self.active_importer()?.next_deadline());
         }
         if !self.position.is_usable() {
             return Ok(None);

@@ -4,12 +4,13 @@
 //! them, so it applies them, and the database imports the result.
 
 use core::any::Any;
+use core::time::Duration;
 
 use bytes::Bytes;
 
 use super::database::{Database, DatabaseResult};
-use super::journal::{Call, CallKind};
-use crate::application::state_machine::interface::StateMachine;
+use super::journal::Call;
+use crate::application::state_machine::restore_error::RestoreError;
 
 pub(crate) const STATE_IN_MEMORY_ERROR: &str = "it holds a state in memory, but this binary has its state on disk; to move it, restore a backup with `Stored::open_with_import`";
 
@@ -20,40 +21,18 @@ impl<D: Database> AnyDatabase for D {}
 
 /// A state machine in memory, with the function that writes its state into a database.
 pub(super) trait Importer: Send {
-    fn machine(&mut self) -> &mut dyn StateMachine;
+    /// Restores the state machine from a snapshot of this version.
+    fn restore(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError>;
 
+    /// Makes a call on the state machine, and returns its answer.
+    fn execute(&mut self, call: &Call) -> DatabaseResult<Bytes>;
+
+    fn next_deadline(&self) -> Option<Duration>;
+
+    fn snapshot(&self) -> Bytes;
+
+    /// Writes the state into the database.
     fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()>;
-}
-
-pub(super) struct TypedImporter<D, M> {
-    pub(super) machine: M,
-    pub(super) import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
-}
-
-impl<D: Database, M: StateMachine + Send> Importer for TypedImporter<D, M> {
-    fn machine(&mut self) -> &mut dyn StateMachine {
-        &mut self.machine
-    }
-
-    fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()> {
-        let database: &mut dyn Any = database;
-        (self.import)(database.downcast_mut().expect("both were opened together"), &self.machine, version)
-    }
-}
-
-impl Call {
-    /// Makes the call on a state machine that is being imported, and returns its answer.
-    pub(super) fn execute_in_memory(&self, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
-        let context = self.context();
-        match &self.kind {
-            CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
-            CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
-            CallKind::Raise => machine.raised(&context),
-            CallKind::Timer => machine.deadline_reached(&context),
-            CallKind::Recovery => machine.recovered(&context),
-        }
-        Ok(Bytes::new())
-    }
 }
 
 /// How far the import of a backup has come.

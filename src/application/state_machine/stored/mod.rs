@@ -47,6 +47,7 @@ mod incoming;
 #[cfg(feature = "knobs")]
 mod inspection;
 mod journal;
+mod machine;
 mod messages;
 mod position;
 mod readers;
@@ -60,11 +61,9 @@ mod transaction;
 mod transfer_source;
 mod views;
 
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
-
-use bytes::Bytes;
 
 pub(crate) use self::archive::Archive;
 pub use self::database::{CopyMethod, Database, DatabaseResult, Deadline, JournalChange, ReceivedFile, View};
@@ -76,29 +75,21 @@ pub use self::handle::DatabaseUsage;
 pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Round, RowHasher};
 #[cfg(feature = "storage")]
 pub(crate) use self::import::STATE_IN_MEMORY_ERROR;
-use self::import::TypedImporter;
 pub use self::journal::StateGap;
-use self::journal::{Call, CallKind, Revision, seal, unseal};
+use self::journal::{Revision, unseal};
 pub use self::readers::DatabaseReader;
 pub(crate) use self::source::{RowDigest, ServeOptions};
 #[cfg(feature = "storage")]
 pub(crate) use self::space::BALLAST_FILE;
 pub(crate) use self::space::disk_cost;
-use super::apply_error::ApplyError;
-use super::context::{Context, QueryContext};
-use super::frozen::Frozen;
-use super::interface::StateMachine;
-use super::panics::CallError;
-use super::restore_error::RestoreError;
 use crate::application::access::Authorizer;
-use crate::application::rules::{FIRST_VERSION, Rules};
+use crate::application::rules::Rules;
 use crate::base::id::LogIndex;
 
 /// First bytes of a snapshot.
 const SNAPSHOT_MAGIC: &[u8; 16] = b"\x00\xf1state on disk\x5e";
-const NOT_FORWARDED_MESSAGE: &str = "the state machine around `Stored` must forward `StateMachine::stored`";
 
-/// The [`StateMachine`] for a state that lives in a [`Database`], and may be larger than memory.
+/// The [`StateMachine`](crate::StateMachine) for a state that lives in a [`Database`], and may be larger than memory.
 ///
 /// Pass it to [`RaftNode::from_file`](crate::RaftNode::from_file), alone or inside [`WithMap`](crate::kv::WithMap). A
 /// driver of `Node` must call [`Node::offload`](crate::node::Node::offload). See `docs/develop/on-disk-state.md`.
@@ -116,7 +107,7 @@ pub struct Stored {
     handle: DatabaseHandle,
     rules: Rules,
     authorizer: Authorizer,
-    /// Whether a node has called [`StateMachine::stored`]. Otherwise nothing would sync the database before the log is compacted.
+    /// Whether a node has called [`StateMachine::stored`](crate::StateMachine::stored). Otherwise nothing would sync the database before the log is compacted.
     is_registered_with_node: AtomicBool,
 }
 
@@ -131,35 +122,6 @@ impl Stored {
         let authorizer = database.authorizer();
         let handle = DatabaseHandle(Arc::new(Mutex::new(Engine::open(Box::new(database))?)));
         Ok(Stored { handle, rules, authorizer, is_registered_with_node: AtomicBool::new(false) })
-    }
-
-    /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
-    ///
-    /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
-    /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
-    /// machine and the active version, and writes the state in the open transaction.
-    ///
-    /// To move a cluster to disk:
-    ///
-    /// 1. Open the database with this function. Keep the name and the versions of the application.
-    /// 2. Stop the clients, back up the cluster, and stop its nodes.
-    /// 3. Restore the backup with the new program, and let the other nodes join.
-    ///
-    /// `NodeFile::restore` refuses a backup that the program cannot load, before it changes the log or the database. A
-    /// cluster that runs only the key-value store needs no backup: it can add an on-disk state with
-    /// `WithMap::machine_since`.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`open`](Stored::open).
-    pub fn open_with_import<D: Database, M: StateMachine + Send + 'static>(
-        database: D,
-        previous: M,
-        import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
-    ) -> Result<Stored, DatabaseError> {
-        let stored = Stored::open(database)?;
-        stored.handle.lock().importer = Some(Box::new(TypedImporter { machine: previous, import }));
-        Ok(stored)
     }
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
@@ -226,29 +188,6 @@ impl Stored {
     pub(crate) fn is_snapshot(bytes: &[u8]) -> bool {
         revision_in_snapshot(bytes).is_some()
     }
-
-    /// Makes a call. If its method cannot return an error, the node finds that through the handle.
-    fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
-        self.handle.with(|engine| engine.call(Call::new(context, kind)))
-    }
-
-    fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
-        let open_reader = |engine: &mut Engine| {
-            if !engine.is_current() {
-                return Ok(None);
-            }
-            engine.open_reader(DatabaseReader::Query).map(Some)
-        };
-        let reader = self.handle.read(open_reader);
-        let query = Bytes::copy_from_slice(query);
-        Frozen::fallible(move || {
-            let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
-            reader
-                .view()
-                .and_then(|view| view.query_until(&context, &query, &reader.deadline))
-                .map_err(CallError::new)
-        })
-    }
 }
 
 impl Drop for Stored {
@@ -259,102 +198,6 @@ impl Drop for Stored {
 
 fn revision_in_snapshot(snapshot: &[u8]) -> Option<Revision> {
     unseal(snapshot.strip_prefix(SNAPSHOT_MAGIC)?)
-}
-
-impl StateMachine for Stored {
-    fn stored(&self) -> Option<&Stored> {
-        self.is_registered_with_node.store(true, Ordering::Relaxed);
-        Some(self)
-    }
-
-    fn rules(&self) -> Rules {
-        self.rules.clone()
-    }
-
-    fn authorizer(&self) -> Authorizer {
-        self.authorizer.clone()
-    }
-
-    fn raised(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Raise);
-    }
-
-    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::at_first_level(index), command)
-    }
-
-    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        self.try_apply(context, command).unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.call(context, CallKind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.handle.with(Engine::next_deadline).unwrap_or_default()
-    }
-
-    fn deadline_reached(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Timer);
-    }
-
-    fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        let _ = self.call(context, CallKind::SessionEnd(session));
-    }
-
-    fn recovered(&mut self, context: &Context) {
-        let _ = self.call(context, CallKind::Recovery);
-    }
-
-    fn grows(&self, command: &[u8]) -> bool {
-        self.handle.lock().database().is_ok_and(|database| database.grows(command))
-    }
-
-    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let query_waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
-        let is_waiting = self.handle.with(query_waits).unwrap_or(false);
-        // The empty prefix matches every key.
-        is_waiting.then(Bytes::new)
-    }
-
-    fn query(&self, query: &[u8]) -> Bytes {
-        self.query_in(&QueryContext::default(), query)
-    }
-
-    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        self.prepare_query(*context, query).write()
-    }
-
-    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        Some(self.prepare_query(*context, query))
-    }
-
-    fn snapshot(&self) -> Bytes {
-        assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
-        [&SNAPSHOT_MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
-    }
-
-    /// Returns `true`, so that nodes compare the rows on another thread.
-    fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
-        Some(true)
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.restore_as(FIRST_VERSION, snapshot)
-    }
-
-    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        if !self.is_registered_with_node.load(Ordering::Relaxed) {
-            return Err(RestoreError(NOT_FORWARDED_MESSAGE.to_owned()));
-        }
-        let mut engine = self.handle.lock();
-        match revision_in_snapshot(snapshot) {
-            Some(revision) => engine.move_to_snapshot(revision, version),
-            None => engine.importing_machine()?.restore_as(version, snapshot)?,
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

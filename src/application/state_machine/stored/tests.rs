@@ -10,13 +10,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use bytes::Bytes;
+
 use super::directory::Directory;
+use super::journal::{Call, CallKind, seal};
 use super::journal::{Phase, length_of};
+use super::machine::NOT_FORWARDED_MESSAGE;
 use super::messages::{Chunk, FileChunk, FileId, Fragment, ReceiverState, Request, RowsChunk};
 use super::source::ReadPlan;
 use super::spool::{COPY_FILE, Spool, SpoolContent};
 use super::transaction::SyncMode;
 use super::*;
+use crate::application::state_machine::{Context, QueryContext, RestoreError, StateMachine};
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
 

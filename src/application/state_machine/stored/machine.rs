@@ -1,0 +1,217 @@
+//! Connects [`Stored`] with the trait [`StateMachine`]: it implements that trait, and imports the state of another implementation.
+
+use core::any::Any;
+use core::sync::atomic::Ordering;
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::database::{Database, DatabaseResult};
+use super::engine::Engine;
+use super::error::DatabaseError;
+use super::import::{AnyDatabase, Importer};
+use super::journal::{Call, CallKind, seal};
+use super::readers::DatabaseReader;
+use super::{SNAPSHOT_MAGIC, Stored, revision_in_snapshot};
+use crate::application::access::Authorizer;
+use crate::application::rules::{FIRST_VERSION, Rules};
+use crate::application::state_machine::apply_error::ApplyError;
+use crate::application::state_machine::context::{Context, QueryContext};
+use crate::application::state_machine::frozen::Frozen;
+use crate::application::state_machine::interface::StateMachine;
+use crate::application::state_machine::panics::CallError;
+use crate::application::state_machine::restore_error::RestoreError;
+use crate::base::id::LogIndex;
+
+pub(super) const NOT_FORWARDED_MESSAGE: &str =
+    "the state machine around `Stored` must forward `StateMachine::stored`";
+
+impl StateMachine for Stored {
+    fn stored(&self) -> Option<&Stored> {
+        self.is_registered_with_node.store(true, Ordering::Relaxed);
+        Some(self)
+    }
+
+    fn rules(&self) -> Rules {
+        self.rules.clone()
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        self.authorizer.clone()
+    }
+
+    fn raised(&mut self, context: &Context) {
+        let _ = self.call(context, CallKind::Raise);
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::at_first_level(index), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        self.try_apply(context, command).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        self.call(context, CallKind::Command(Bytes::copy_from_slice(command))).map_err(ApplyError::new)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.handle.with(Engine::next_deadline).unwrap_or_default()
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        let _ = self.call(context, CallKind::Timer);
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        let _ = self.call(context, CallKind::SessionEnd(session));
+    }
+
+    fn recovered(&mut self, context: &Context) {
+        let _ = self.call(context, CallKind::Recovery);
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        self.handle.lock().database().is_ok_and(|database| database.grows(command))
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        let query_waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
+        let is_waiting = self.handle.with(query_waits).unwrap_or(false);
+        // The empty prefix matches every key.
+        is_waiting.then(Bytes::new)
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.query_in(&QueryContext::default(), query)
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        self.prepare_query(*context, query).write()
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        Some(self.prepare_query(*context, query))
+    }
+
+    fn snapshot(&self) -> Bytes {
+        assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
+        [&SNAPSHOT_MAGIC[..], &seal(&self.handle.lock().position.revision())].concat().into()
+    }
+
+    /// Returns `true`, so that nodes compare the rows on another thread.
+    fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
+        Some(true)
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.restore_as(FIRST_VERSION, snapshot)
+    }
+
+    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
+        if !self.is_registered_with_node.load(Ordering::Relaxed) {
+            return Err(RestoreError(NOT_FORWARDED_MESSAGE.to_owned()));
+        }
+        let mut engine = self.handle.lock();
+        match revision_in_snapshot(snapshot) {
+            Some(revision) => engine.move_to_snapshot(revision, version),
+            None => engine.active_importer()?.restore(version, snapshot)?,
+        }
+        Ok(())
+    }
+}
+
+impl Stored {
+    /// Opens a database like [`open`](Stored::open), so that it can also be restored from the backup of a state in memory.
+    ///
+    /// `previous` is the state machine that has written the backup, in its initial state and without `WithMap`. A
+    /// restore loads the backup into it. `import` then gets the database after `initialize` and `raised`, that state
+    /// machine and the active version, and writes the state in the open transaction.
+    ///
+    /// To move a cluster to disk:
+    ///
+    /// 1. Open the database with this function. Keep the name and the versions of the application.
+    /// 2. Stop the clients, back up the cluster, and stop its nodes.
+    /// 3. Restore the backup with the new program, and let the other nodes join.
+    ///
+    /// `NodeFile::restore` refuses a backup that the program cannot load, before it changes the log or the database. A
+    /// cluster that runs only the key-value store needs no backup: it can add an on-disk state with
+    /// `WithMap::machine_since`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`open`](Stored::open).
+    pub fn open_with_import<D: Database, M: StateMachine + Send + 'static>(
+        database: D,
+        previous: M,
+        import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
+    ) -> Result<Stored, DatabaseError> {
+        let stored = Stored::open(database)?;
+        stored.handle.lock().importer = Some(Box::new(TypedImporter { machine: previous, import }));
+        Ok(stored)
+    }
+
+    /// Makes a call. If its method cannot return an error, the node finds that through the handle.
+    fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
+        self.handle.with(|engine| engine.call(Call::new(context, kind)))
+    }
+
+    fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
+        let open_reader = |engine: &mut Engine| {
+            if !engine.is_current() {
+                return Ok(None);
+            }
+            engine.open_reader(DatabaseReader::Query).map(Some)
+        };
+        let reader = self.handle.read(open_reader);
+        let query = Bytes::copy_from_slice(query);
+        Frozen::fallible(move || {
+            let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;
+            reader
+                .view()
+                .and_then(|view| view.query_until(&context, &query, &reader.deadline))
+                .map_err(CallError::new)
+        })
+    }
+}
+
+struct TypedImporter<D, M> {
+    machine: M,
+    import: fn(&mut D, &M, u16) -> DatabaseResult<()>,
+}
+
+impl<D: Database, M: StateMachine + Send> Importer for TypedImporter<D, M> {
+    fn restore(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.machine.restore_as(version, snapshot)
+    }
+
+    fn execute(&mut self, call: &Call) -> DatabaseResult<Bytes> {
+        execute_in_memory(call, &mut self.machine)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.machine.next_deadline()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.machine.snapshot()
+    }
+
+    fn import(&mut self, database: &mut dyn AnyDatabase, version: u16) -> DatabaseResult<()> {
+        let database: &mut dyn Any = database;
+        (self.import)(database.downcast_mut().expect("both were opened together"), &self.machine, version)
+    }
+}
+
+fn execute_in_memory(call: &Call, machine: &mut dyn StateMachine) -> DatabaseResult<Bytes> {
+    let context = call.context();
+    match &call.kind {
+        CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
+        CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
+        CallKind::Raise => machine.raised(&context),
+        CallKind::Timer => machine.deadline_reached(&context),
+        CallKind::Recovery => machine.recovered(&context),
+    }
+    Ok(Bytes::new())
+}
