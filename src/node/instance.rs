@@ -87,7 +87,8 @@ impl<S: StateMachine> Node<S> {
         state_machine: S,
         now: Instant,
     ) -> Result<Node<S>, StartError> {
-        let (cx, state) = route::start::parts(options.founding, config, seed, &durable, &state_machine, now)?;
+        let (cx, state) =
+            route::start::build_parts(options.founding, config, seed, &durable, &state_machine, now)?;
         let mut node = Node::from_parts(cx, state, state_machine);
         node.core_mut().recover(durable)?;
         node.core_mut().apply_options(options);

@@ -86,26 +86,30 @@ impl Health {
     /// Describes the conditions of the state, the records and the disk that need an operator.
     #[must_use]
     pub fn alarms(&self) -> Vec<String> {
-        let bytes = self.is_state_near_limit.then_some(self.state_bytes);
-        let large = bytes.map(|bytes| {
-            format!("the state has {bytes} bytes; raise `limits.snapshot_state_bytes_max` on all nodes, or delete data")
-        });
-        let unreadable = self.unreadable_state.map(|index| {
-            format!(
+        let mut alarms = Vec::new();
+        if self.is_state_near_limit {
+            let bytes = self.state_bytes;
+            alarms.push(format!(
+                "the state has {bytes} bytes; raise `limits.snapshot_state_bytes_max` on all nodes, or delete data"
+            ));
+        }
+        if let Some(index) = self.unreadable_state {
+            alarms.push(format!(
                 "the state machine cannot decode its own state at index {index}, so the log is not compacted; the node \
                  has logged the reason"
-            )
-        });
-        let damaged = (self.integrity.damaged_batches > 0).then(|| {
+            ));
+        }
+        if self.integrity.damaged_batches > 0 {
             let count = self.integrity.damaged_batches;
-            format!(
+            alarms.push(format!(
                 "{count} batches of records are damaged, and no replica has supplied them yet; check the disk"
-            )
-        });
-        let is_full = self.vitals.as_ref().is_some_and(|vitals| vitals.is_disk_full);
-        let full = is_full.then(|| {
-            "the disk is full, so the node accepts only deletions; delete data, or add space".to_owned()
-        });
-        large.into_iter().chain(unreadable).chain(damaged).chain(full).collect()
+            ));
+        }
+        if self.vitals.as_ref().is_some_and(|vitals| vitals.is_disk_full) {
+            alarms.push(
+                "the disk is full, so the node accepts only deletions; delete data, or add space".to_owned(),
+            );
+        }
+        alarms
     }
 }

@@ -67,19 +67,20 @@ impl BackgroundJob {
         matches!(self.work, Work::OnCopy(_))
     }
 
-    /// Runs the job like [`run`](BackgroundJob::run), but calls `continues` between two commands or queries.
+    /// Runs the job like [`run`](BackgroundJob::run), but calls `should_continue` between two commands or queries.
     ///
     /// If that returns `false`, the job ends and leaves the rest to the next one. End it after about 10 ms, so that the
     /// first commands of a batch are answered without waiting for the last ones.
     #[must_use]
-    pub fn run_while(self, mut continues: impl FnMut() -> bool) -> Input {
-        compat::job::encode(self.work.run(&mut continues), self.node)
+    pub fn run_while(self, mut should_continue: impl FnMut() -> bool) -> Input {
+        compat::job::encode(self.work.run(&mut should_continue), self.node)
     }
 
     /// Runs the job, and turns a panic into the result of one that could not run.
-    pub(crate) fn run_or_fail(self, continues: &mut dyn FnMut() -> bool) -> Input {
-        let failed = self.work.failed();
-        compat::job::encode(catch_panic(|| self.work.run(continues)).unwrap_or(failed), self.node)
+    pub(crate) fn run_or_fail(self, should_continue: &mut dyn FnMut() -> bool) -> Input {
+        let failure_result = self.work.failure_result();
+        let result = catch_panic(|| self.work.run(should_continue)).unwrap_or(failure_result);
+        compat::job::encode(result, self.node)
     }
 
     /// Returns the input to pass to the node if the driver cannot run the job.
@@ -87,6 +88,6 @@ impl BackgroundJob {
     /// The node then does the work itself, or issues the job again later. Drop the job before you pass the input.
     #[must_use]
     pub fn failed(&self) -> Input {
-        compat::job::encode(self.work.failed(), self.node)
+        compat::job::encode(self.work.failure_result(), self.node)
     }
 }

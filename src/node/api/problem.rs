@@ -32,7 +32,7 @@ pub enum Problem {
     )]
     DiskHung(Duration),
     /// This node cannot connect to a member, or to a node that wants to join.
-    #[error("{}", unreachable(*.node, .address, .reason, *.is_heard))]
+    #[error("{}", describe_unreachable(*.node, .address, .reason, *.is_heard))]
     #[non_exhaustive]
     Unreachable {
         /// The other node.
@@ -81,7 +81,7 @@ pub enum Problem {
     #[error("this node stays unready: {0}")]
     NotReady(NotReady),
     /// A node of another cluster, or of another generation of this one, is connected. Its messages are dropped.
-    #[error("{}", other_cluster(*.node, *.lineage))]
+    #[error("{}", describe_other_cluster(*.node, *.lineage))]
     #[non_exhaustive]
     OtherCluster {
         /// The ID of that node in its own cluster.
@@ -136,7 +136,7 @@ pub enum Problem {
     },
 }
 
-fn other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
+fn describe_other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
     match lineage {
         Some(lineage) => format!(
             "a node of another cluster with the same name and CA is connected, and is ignored: it has the ID {node} in that cluster, \
@@ -150,7 +150,7 @@ fn other_cluster(node: NodeId, lineage: Option<Lineage>) -> String {
     }
 }
 
-fn unreachable(node: NodeId, address: &PeerName, reason: &str, is_heard: bool) -> String {
+fn describe_unreachable(node: NodeId, address: &PeerName, reason: &str, is_heard: bool) -> String {
     if is_heard {
         format!(
             "node {node} reaches this node, but this node cannot connect back to {address} ({reason}); check that \

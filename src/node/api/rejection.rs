@@ -22,7 +22,7 @@ pub enum Rejection {
     #[error("too many requests are in progress on this node; retry in a moment")]
     Busy,
     /// The command exceeds [`Limits::command_bytes_max`](crate::node::Limits::command_bytes_max). Send a smaller one.
-    #[error("the command has {length} bytes, which is {}", excess(*limit))]
+    #[error("the command has {length} bytes, which is {}", describe_excess(*limit))]
     TooLarge {
         /// Length of the command in bytes.
         length: u64,
@@ -140,12 +140,14 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
 }
 
 /// Describes the limit of a command. A client knows only that of a request, and that of a node is usually lower.
-fn excess(limit: u64) -> String {
+fn describe_excess(limit: u64) -> String {
     /// Limits that a client reports: for the command in a request, and for the whole request.
     const REQUEST_LIMITS: [u64; 2] = [(4096 + 63) * 1024, (4096 + 64) * 1024];
     if REQUEST_LIMITS.contains(&limit) {
-        let default = crate::node::Limits::default().command_bytes_max;
-        return format!("more than fits into a request; the default limit of a node is {default} bytes");
+        let default_limit = crate::node::Limits::default().command_bytes_max;
+        return format!(
+            "more than fits into a request; the default limit of a node is {default_limit} bytes"
+        );
     }
     format!("larger than the limit of {limit} bytes")
 }

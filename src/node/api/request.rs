@@ -214,8 +214,8 @@ impl Reply {
                 batches.iter().map(|batch| batch.records.len()).sum()
             }
             Reply::Status(status) => {
-                let members = status.gossip.as_ref().map_or(0, |gossip| gossip.members.len());
-                members.saturating_mul(MEMBER_BYTES)
+                let member_count = status.gossip.as_ref().map_or(0, |gossip| gossip.members.len());
+                member_count.saturating_mul(MEMBER_BYTES)
             }
             Reply::Told(_)
             | Reply::Rejected(_)

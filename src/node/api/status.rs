@@ -152,10 +152,12 @@ impl Status {
             return Err(NotReady::Halted(halt.clone()));
         }
         let raft = self.raft.as_ref().ok_or(NotReady::NoCluster)?;
-        raft.leader.ok_or(NotReady::NoLeader)?;
-        let behind = raft.indexes.commit.value().saturating_sub(raft.indexes.applied.value());
-        if behind > BEHIND_MAX {
-            return Err(NotReady::Behind(behind));
+        if raft.leader.is_none() {
+            return Err(NotReady::NoLeader);
+        }
+        let unapplied_entry_count = raft.indexes.commit.value().saturating_sub(raft.indexes.applied.value());
+        if unapplied_entry_count > BEHIND_MAX {
+            return Err(NotReady::Behind(unapplied_entry_count));
         }
         Ok(())
     }

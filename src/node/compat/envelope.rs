@@ -28,6 +28,10 @@ use crate::partition::upkeep::UpkeepResult;
 
 pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
+/// Length of the mark and the kind byte after it.
+pub(super) const HEADER_LENGTH: usize = MARK.len() + 1;
+
+/// The reply to an exchange.
 pub(super) const EXCHANGED: u8 = 250;
 pub(super) const READ_EXCHANGE: u8 = 251;
 pub(super) const WRITE_EXCHANGE: u8 = 252;
@@ -92,7 +96,7 @@ pub(super) struct StateSize {
 impl Tagged {
     /// Returns the value in an envelope without data, unless it is of a later release.
     pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
-        // The higher bytes also begin the long encodings of a variant's number. No bytes may be both, or the server could
+        // The kinds from 250 on also begin the long encodings of a variant's number. No bytes may be both, or the server could
         // count a request as one kind and the node serve it as another.
         if kind(bytes)? >= EXCHANGED {
             return None;
@@ -108,7 +112,7 @@ impl Tagged {
 
     pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
         let (head, data) = split(bytes);
-        let [WITH_DATA, _, value @ ..] = head.strip_prefix(MARK)? else { return None };
+        let [WITH_DATA, _length, value @ ..] = head.strip_prefix(MARK)? else { return None };
         Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
     }
 }
@@ -140,15 +144,19 @@ pub(super) fn encode_verbatim(bytes: &[u8]) -> Bytes {
 }
 
 pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
-    (kind(bytes)? == VERBATIM).then(|| bytes.slice(MARK.len() + 1..))
+    if kind(bytes) == Some(VERBATIM) { Some(bytes.slice(HEADER_LENGTH..)) } else { None }
 }
 
 /// Splits a query or an answer into the part that the node reads, and the user data after it.
 pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
-    bytes.split_at(match bytes.strip_prefix(MARK) {
+    let head_length = match bytes.strip_prefix(MARK) {
         None => 0,
-        Some([WITH_DATA, length, ..]) => (MARK.len() + 2 + usize::from(*length)).min(bytes.len()),
-        Some([EXCHANGED..=WRITE_EXCHANGE, ..]) => MARK.len() + 1,
+        Some([WITH_DATA, value_length, ..]) => {
+            // The header, the byte with the length, and the value.
+            (HEADER_LENGTH + 1 + usize::from(*value_length)).min(bytes.len())
+        }
+        Some([EXCHANGED..=WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
         Some(_) => bytes.len(),
-    })
+    };
+    bytes.split_at(head_length)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, EXCHANGED, MARK, READ_EXCHANGE, WRITE_EXCHANGE};
+use super::envelope::{self, EXCHANGED, HEADER_LENGTH, MARK, READ_EXCHANGE, WRITE_EXCHANGE};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, LogIndex, PartitionId};
 use crate::node::protocol::request::Direction;
@@ -14,11 +14,11 @@ use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
-/// Applied index of the rare reply that the audit log has to decode. All others have 0.
+/// The applied index that marks a reply with a denial, so that the audit log need not decode the others, whose index is 0.
 const HAS_DENIAL: LogIndex = LogIndex::new(1);
 
 fn encode(kind: u8, value: &impl Serialize) -> Bytes {
-    let mut bytes = Vec::with_capacity(MARK.len() + 1 + codec::encoded_length(value));
+    let mut bytes = Vec::with_capacity(HEADER_LENGTH + codec::encoded_length(value));
     bytes.extend_from_slice(MARK);
     bytes.push(kind);
     codec::encode_into(value, &mut bytes);
@@ -26,7 +26,7 @@ fn encode(kind: u8, value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::decode_borrowed(&bytes[MARK.len() + 1..]).ok()
+    codec::decode_borrowed(&bytes[HEADER_LENGTH..]).ok()
 }
 
 /// Returns the direction of the exchange in a query, without decoding it.
@@ -43,7 +43,7 @@ pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
 }
 
 /// Encodes an exchange or its reply once more, so that an active [redaction](crate::payload) replaces its records.
-pub(super) fn encode_again(bytes: &[u8]) -> Option<Bytes> {
+pub(super) fn encode_redacted(bytes: &[u8]) -> Option<Bytes> {
     match envelope::kind(bytes)? {
         EXCHANGED => Some(encode(EXCHANGED, &decode::<Exchanged>(bytes)?)),
         kind @ (READ_EXCHANGE | WRITE_EXCHANGE) => Some(encode(kind, &decode::<Exchange>(bytes)?)),
@@ -70,8 +70,9 @@ impl Request {
         question: Question,
     ) -> Request {
         let direction = if question.is_of_producer() { Direction::Write } else { Direction::Read };
-        let questions = vec![(1, Addressed { partition, epoch, question })];
-        let exchange = Exchange { session, bytes: 1 << 20, wait: Duration::from_secs(1), questions };
+        let tag = 1;
+        let questions = vec![(tag, Addressed { partition, epoch, question })];
+        let exchange = Exchange { session, bytes: 1024 * 1024, wait: Duration::from_secs(1), questions };
         Request::of_exchange(direction, &exchange)
     }
 
@@ -91,8 +92,8 @@ impl Request {
 
     /// Returns the direction of the records, if this request concerns any. It decodes nothing, so a transport can afford it.
     pub(crate) fn direction(&self) -> Option<Direction> {
-        if let Request::Ask { ask, .. } = self {
-            let is_write = matches!(ask, PartitionRequest::Produce(_));
+        if let Request::Ask { ask: partition_request, .. } = self {
+            let is_write = matches!(partition_request, PartitionRequest::Produce(_));
             return Some(if is_write { Direction::Write } else { Direction::Read });
         }
         let Request::QueryStale { query } = self else { return None };

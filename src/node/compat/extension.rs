@@ -1,6 +1,6 @@
 //! The envelope of messages: an unsolicited response to a forwarded proposal, with a log entry for each extension.
 //!
-//! The call in the response is one of the sender, so the recipient cannot be waiting for it. A release that does not know a
+//! The call ID in the response is the sender's own, so the recipient cannot be waiting for it. A release that does not know an
 //! extension drops the message, whereas it would close the stream on an unknown variant of a message.
 
 use std::collections::BTreeSet;
@@ -80,22 +80,24 @@ pub(super) enum Extension {
 impl Extension {
     pub(super) fn encode(&self) -> Bytes {
         match self {
-            Extension::Introduction { rules, wants_reply } => control(INTRODUCTION, &(rules, wants_reply)),
-            Extension::InitialState(hash) => control(INITIAL_STATE, hash),
-            Extension::Behind => control(BEHIND, &()),
-            Extension::Fitness(fitness) => control(FITNESS, fitness),
-            Extension::Greeting(greeting) => control(GREETING, greeting),
-            Extension::Superseded(by) => control(SUPERSEDED, by),
-            Extension::SenderLineage(lineage) => control(SENDER_LINEAGE, lineage),
-            Extension::DiskQuery(query) => control(DISK_QUERY, query),
-            Extension::DiskReport(report) => control(DISK_REPORT, report),
-            Extension::Restart(restart) => control(RESTART, restart),
-            Extension::EqualAges => control(EQUAL_AGES, &()),
-            Extension::CommandLimit(limit) => control(COMMAND_LIMIT, limit),
-            Extension::HashPoll(poll) => control(HASH_POLL, poll),
-            Extension::Sighting(sighting) => control(SIGHTING, sighting),
-            Extension::Unreached(members) => control(UNREACHED, members),
-            Extension::OlderCluster { node, is_final } => control(OLDER_CLUSTER, &(node, is_final)),
+            Extension::Introduction { rules, wants_reply } => {
+                encode_control(INTRODUCTION, &(rules, wants_reply))
+            }
+            Extension::InitialState(hash) => encode_control(INITIAL_STATE, hash),
+            Extension::Behind => encode_control(BEHIND, &()),
+            Extension::Fitness(fitness) => encode_control(FITNESS, fitness),
+            Extension::Greeting(greeting) => encode_control(GREETING, greeting),
+            Extension::Superseded(later_lineage) => encode_control(SUPERSEDED, later_lineage),
+            Extension::SenderLineage(lineage) => encode_control(SENDER_LINEAGE, lineage),
+            Extension::DiskQuery(query) => encode_control(DISK_QUERY, query),
+            Extension::DiskReport(report) => encode_control(DISK_REPORT, report),
+            Extension::Restart(restart) => encode_control(RESTART, restart),
+            Extension::EqualAges => encode_control(EQUAL_AGES, &()),
+            Extension::CommandLimit(limit) => encode_control(COMMAND_LIMIT, limit),
+            Extension::HashPoll(poll) => encode_control(HASH_POLL, poll),
+            Extension::Sighting(sighting) => encode_control(SIGHTING, sighting),
+            Extension::Unreached(members) => encode_control(UNREACHED, members),
+            Extension::OlderCluster { node, is_final } => encode_control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
                 codec::encode(&(LISTING, time, node, listing)).into()
             }
@@ -103,30 +105,37 @@ impl Extension {
     }
 
     pub(super) fn decode(mut entry: &[u8]) -> Option<Extension> {
-        let (kind, time): (u32, ClusterTime) = take(&mut entry)?;
+        let (kind, time): (u32, ClusterTime) = decode_next(&mut entry)?;
         let extension = match kind {
-            LISTING => Extension::ClusterAge { time, node: take(&mut entry)?, listing: take(&mut entry)? },
-            CONTROL if time == ClusterTime::default() => match take(&mut entry)? {
-                INTRODUCTION => {
-                    Extension::Introduction { rules: take(&mut entry)?, wants_reply: take(&mut entry)? }
-                }
-                INITIAL_STATE => Extension::InitialState(take(&mut entry)?),
+            LISTING => Extension::ClusterAge {
+                time,
+                node: decode_next(&mut entry)?,
+                listing: decode_next(&mut entry)?,
+            },
+            // An extension has no timestamp, unlike a control entry in the log.
+            CONTROL if time == ClusterTime::default() => match decode_next(&mut entry)? {
+                INTRODUCTION => Extension::Introduction {
+                    rules: decode_next(&mut entry)?,
+                    wants_reply: decode_next(&mut entry)?,
+                },
+                INITIAL_STATE => Extension::InitialState(decode_next(&mut entry)?),
                 BEHIND => Extension::Behind,
-                FITNESS => Extension::Fitness(take(&mut entry)?),
-                GREETING => Extension::Greeting(take(&mut entry)?),
-                SUPERSEDED => Extension::Superseded(take(&mut entry)?),
-                SENDER_LINEAGE => Extension::SenderLineage(take(&mut entry)?),
-                RESTART => Extension::Restart(take(&mut entry)?),
-                DISK_QUERY => Extension::DiskQuery(take(&mut entry)?),
-                DISK_REPORT => Extension::DiskReport(take(&mut entry)?),
+                FITNESS => Extension::Fitness(decode_next(&mut entry)?),
+                GREETING => Extension::Greeting(decode_next(&mut entry)?),
+                SUPERSEDED => Extension::Superseded(decode_next(&mut entry)?),
+                SENDER_LINEAGE => Extension::SenderLineage(decode_next(&mut entry)?),
+                RESTART => Extension::Restart(decode_next(&mut entry)?),
+                DISK_QUERY => Extension::DiskQuery(decode_next(&mut entry)?),
+                DISK_REPORT => Extension::DiskReport(decode_next(&mut entry)?),
                 EQUAL_AGES => Extension::EqualAges,
-                COMMAND_LIMIT => Extension::CommandLimit(take(&mut entry)?),
-                HASH_POLL => Extension::HashPoll(take(&mut entry)?),
-                SIGHTING => Extension::Sighting(take(&mut entry)?),
-                UNREACHED => Extension::Unreached(take(&mut entry)?),
-                OLDER_CLUSTER => {
-                    Extension::OlderCluster { node: take(&mut entry)?, is_final: take(&mut entry)? }
-                }
+                COMMAND_LIMIT => Extension::CommandLimit(decode_next(&mut entry)?),
+                HASH_POLL => Extension::HashPoll(decode_next(&mut entry)?),
+                SIGHTING => Extension::Sighting(decode_next(&mut entry)?),
+                UNREACHED => Extension::Unreached(decode_next(&mut entry)?),
+                OLDER_CLUSTER => Extension::OlderCluster {
+                    node: decode_next(&mut entry)?,
+                    is_final: decode_next(&mut entry)?,
+                },
                 _ => return None,
             },
             _ => return None,
@@ -135,12 +144,12 @@ impl Extension {
     }
 }
 
-fn control(kind: u32, fields: &impl Serialize) -> Bytes {
+fn encode_control(kind: u32, fields: &impl Serialize) -> Bytes {
     codec::encode(&(CONTROL, ClusterTime::default(), kind, fields)).into()
 }
 
 /// Decodes the next value, and removes its bytes.
-fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
+fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     let (value, length) = codec::decode_prefix(bytes).ok()?;
     *bytes = &bytes[length..];
     Some(value)

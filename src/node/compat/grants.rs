@@ -12,12 +12,12 @@ use crate::node::protocol::request::AccessAnswer;
 
 pub(super) fn encode_policy(policy: &Policy) -> Bytes {
     let mut policy = policy.clone();
-    let producing = policy.split_off(PRODUCE_GRANTS);
-    let exact = policy.split_off(ACCESS_CHANGES);
-    if !producing.is_empty() {
-        envelope::encode(&(policy, exact, producing))
-    } else if !exact.is_empty() {
-        envelope::encode(&(policy, exact))
+    let produce_grants = policy.split_off(PRODUCE_GRANTS);
+    let exact_grants = policy.split_off(ACCESS_CHANGES);
+    if !produce_grants.is_empty() {
+        envelope::encode(&(policy, exact_grants, produce_grants))
+    } else if !exact_grants.is_empty() {
+        envelope::encode(&(policy, exact_grants))
     } else {
         envelope::encode(&policy)
     }
@@ -25,24 +25,30 @@ pub(super) fn encode_policy(policy: &Policy) -> Bytes {
 
 pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
     let AccessAnswer::OwnGrants(Some(grants)) = answer else { return envelope::encode(answer) };
-    let (earlier, producing): (Vec<Grant>, Vec<Grant>) =
+    let (older_grants, produce_grants): (Vec<Grant>, Vec<Grant>) =
         grants.iter().cloned().partition(|grant| grant.level() < PRODUCE_GRANTS);
-    if producing.is_empty() {
+    if produce_grants.is_empty() {
         return envelope::encode(answer);
     }
-    envelope::encode(&(AccessAnswer::OwnGrants(Some(earlier)), producing))
+    envelope::encode(&(AccessAnswer::OwnGrants(Some(older_grants)), produce_grants))
 }
 
 impl Reply {
     /// Decodes the result of [`encode_policy`].
     pub(in crate::node) fn decode_policy(&self) -> Option<Policy> {
-        let (mut policy, exact, producing): (Policy, Vec<Change>, Vec<Change>) = self
-            .node_answer()
-            .or_else(|| self.node_answer().map(|(policy, exact)| (policy, exact, Vec::new())))
-            .or_else(|| self.node_answer().map(|policy| (policy, Vec::new(), Vec::new())))?;
-        policy.join(&exact);
-        policy.join(&producing);
-        Some(policy)
+        // Decoding ignores trailing bytes, so the longest form comes first.
+        if let Some((mut policy, exact_grants, produce_grants)) =
+            self.node_answer::<(Policy, Vec<Change>, Vec<Change>)>()
+        {
+            policy.join(&exact_grants);
+            policy.join(&produce_grants);
+            return Some(policy);
+        }
+        if let Some((mut policy, exact_grants)) = self.node_answer::<(Policy, Vec<Change>)>() {
+            policy.join(&exact_grants);
+            return Some(policy);
+        }
+        self.node_answer::<Policy>()
     }
 
     /// Decodes the result of [`encode_answer`].
@@ -50,8 +56,8 @@ impl Reply {
     pub(crate) fn access_answer(&self) -> Option<AccessAnswer> {
         let answer = self.node_answer()?;
         let AccessAnswer::OwnGrants(Some(mut grants)) = answer else { return Some(answer) };
-        if let Some((_, producing)) = self.node_answer::<(AccessAnswer, Vec<Grant>)>() {
-            grants.extend(producing);
+        if let Some((_, produce_grants)) = self.node_answer::<(AccessAnswer, Vec<Grant>)>() {
+            grants.extend(produce_grants);
         }
         Some(AccessAnswer::OwnGrants(Some(grants)))
     }

@@ -35,22 +35,38 @@ impl Health {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
             let ready = Err::<(), _>(NotReady::NoCluster);
-            return Health::from_fields(&Fields::default().with(&ready).with(&()).with(&None::<LogIndex>));
+            let no_text = ();
+            let unreadable_state = None::<LogIndex>;
+            return Health::from_fields(
+                &Fields::default().with(&ready).with(&no_text).with(&unreadable_state),
+            );
         }
         let (_, fields): (MachineStatus, Fields) = reply.node_answer()?;
         Health::from_fields(&fields)
     }
 
     pub(super) fn to_fields(&self) -> Fields {
-        let as_text = self.ready.as_ref().map_err(ToString::to_string);
-        let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
-        let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
-        let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
+        // The readiness and each problem also travel as text, for a reader that does not know their variant.
+        let ready_text = self.ready.as_ref().map_err(ToString::to_string);
         let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
-        let fields = fields.with(&problems).with(&self.write_time).with(&self.pending_joins);
-        let fields = fields.with(&self.integrity).with(&self.unfitness).with(&self.priority);
-        let fields = fields.with(&self.lineage).with(&self.database);
+        let fields = Fields::default()
+            .with(&self.ready)
+            .with(&ready_text)
+            .with(&self.unreadable_state)
+            .with(&self.apply_lag)
+            .with(&self.state_bytes)
+            .with(&self.is_state_near_limit)
+            .with(&self.state_bytes_fetched)
+            .with(&self.state_bytes_sent)
+            .with(&problems)
+            .with(&self.write_time)
+            .with(&self.pending_joins)
+            .with(&self.integrity)
+            .with(&self.unfitness)
+            .with(&self.priority)
+            .with(&self.lineage)
+            .with(&self.database);
         match &self.vitals {
             Some(vitals) => fields.with(&vitals.to_fields()),
             None => fields,
@@ -60,18 +76,18 @@ impl Health {
     /// The numbers are positions in [`to_fields`](Health::to_fields). Field 1 is the readiness as text.
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
-        let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
-        let problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
+        let ready_from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
+        let decode_problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
         let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
         Some(Health {
-            ready: fields.field(0).or_else(from_text)?,
+            ready: fields.field(0).or_else(ready_from_text)?,
             unreadable_state: fields.field(2)?,
             apply_lag: fields.field(3).unwrap_or_default(),
             state_bytes: fields.field(4).unwrap_or_default(),
             is_state_near_limit: fields.field(5).unwrap_or_default(),
             state_bytes_fetched: fields.field(6).unwrap_or_default(),
             state_bytes_sent: fields.field(7).unwrap_or_default(),
-            problems: problems.into_iter().filter_map(problem).collect(),
+            problems: problems.into_iter().filter_map(decode_problem).collect(),
             write_time: fields.field(9).unwrap_or_default(),
             pending_joins: fields.field(10).unwrap_or_default(),
             integrity: fields.field(11).unwrap_or_default(),

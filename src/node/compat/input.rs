@@ -10,45 +10,54 @@ use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
 use crate::node::{Caller, Input, Lineage, Request};
 use crate::partition::upkeep::UpkeepResult;
 
-/// Numbers in the request IDs of three inputs.
-const UPKEEP: u64 = u64::MAX;
-const SENDER: u64 = u64::MAX - 1;
-const PEER_LINEAGE: u64 = u64::MAX - 2;
+/// Job numbers in the request IDs of three inputs that are not results of jobs.
+const UPKEEP_JOB: u64 = u64::MAX;
+const SENDER_JOB: u64 = u64::MAX - 1;
+const PEER_LINEAGE_JOB: u64 = u64::MAX - 2;
 
-/// Decodes an input of the node `own`.
+/// Decodes an input of `this_node`.
 #[inline]
-pub(in crate::node) fn decode(input: Input, own: NodeId) -> Incoming {
-    let store = |result| Incoming::Local(LocalInput::Store(result));
+pub(in crate::node) fn decode(input: Input, this_node: NodeId) -> Incoming {
+    let store_result = |result| Incoming::Local(LocalInput::Store(result));
     match input {
         Input::Message { from, message } => lineage::MessageWithLineage::from(message).into_incoming(from),
         Input::Request { id, from, request } => {
-            if let Some(incoming) = ids::job_in(id).and_then(|job| decode_own(job, from, &request, own)) {
+            if let Some(job) = ids::job_in(id)
+                && let Some(incoming) = decode_internal_request(job, from, &request, this_node)
+            {
                 return incoming;
             }
             Incoming::Request { id, from: Requester::Role(from), request: request.into() }
         }
         Input::Link { name, state } => Incoming::Local(LocalInput::Link { name, state }),
         Input::Unreachable(node) => Incoming::Local(LocalInput::Unreachable(node)),
-        Input::WallClock(wall) => Incoming::Local(LocalInput::WallClock(wall)),
+        Input::WallClock(wall_clock) => Incoming::Local(LocalInput::WallClock(wall_clock)),
         Input::Gossip(input) => Incoming::Local(LocalInput::Gossip(input)),
         Input::Leave => Incoming::Local(LocalInput::Leave),
-        Input::Written(id) => store(StoreResult::Written(id)),
-        Input::WriteFailed { id, reason } => store(StoreResult::WriteFailed { id, reason }),
-        Input::Read { id, batches } => store(StoreResult::Read { reader: id.into(), batches }),
-        Input::ReadFailed { id, reason } => store(StoreResult::ReadFailed { reader: id.into(), reason }),
+        Input::Written(id) => store_result(StoreResult::Written(id)),
+        Input::WriteFailed { id, reason } => store_result(StoreResult::WriteFailed { id, reason }),
+        Input::Read { id, batches } => store_result(StoreResult::Read { reader: id.into(), batches }),
+        Input::ReadFailed { id, reason } => {
+            store_result(StoreResult::ReadFailed { reader: id.into(), reason })
+        }
         Input::SnapshotBuilt(state) => Incoming::JobDone(JobResult::SnapshotBuilt(state)),
-        Input::SnapshotSaved => store(StoreResult::SnapshotSaved),
-        Input::SnapshotFailed { reason } => store(StoreResult::SnapshotFailed { reason }),
+        Input::SnapshotSaved => store_result(StoreResult::SnapshotSaved),
+        Input::SnapshotFailed { reason } => store_result(StoreResult::SnapshotFailed { reason }),
     }
 }
 
 /// Decodes a request with an ID that no driver assigns to a caller.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is an input of the driver")]
-fn decode_own(job: JobId, from: Caller, request: &Request, own: NodeId) -> Option<Incoming> {
-    if let Some(sender) = announced(job, request) {
+fn decode_internal_request(
+    job: JobId,
+    from: Caller,
+    request: &Request,
+    this_node: NodeId,
+) -> Option<Incoming> {
+    if let Some(sender) = decode_sender(job, request) {
         return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
-    if from != Caller::Node(own) {
+    if from != Caller::Node(this_node) {
         return None;
     }
     if let Some(result) = job::decode(job, request) {
@@ -67,8 +76,8 @@ fn tagged_in(request: &Request) -> Option<Tagged> {
     Tagged::decode(query)
 }
 
-fn announced(job: JobId, request: &Request) -> Option<Sender> {
-    if job != JobId::new(SENDER) {
+fn decode_sender(job: JobId, request: &Request) -> Option<Sender> {
+    if job != JobId::new(SENDER_JOB) {
         return None;
     }
     if let Tagged::Sender(sender) = tagged_in(request)? { Some(sender) } else { None }
@@ -91,7 +100,7 @@ impl Input {
     /// Creates the input that reports the result of the task of [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) to `node`.
     #[must_use]
     pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {
-        encode(JobId::new(UPKEEP), Caller::Node(node), &Tagged::Upkeep(result))
+        encode(JobId::new(UPKEEP_JOB), Caller::Node(node), &Tagged::Upkeep(result))
     }
 
     /// Creates the input that tells a node the name and the certificate behind the following requests.
@@ -100,7 +109,7 @@ impl Input {
     /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
     #[must_use]
     pub fn sender(sender: Sender) -> Input {
-        encode(JobId::new(SENDER), sender.principal.role(), &Tagged::Sender(sender))
+        encode(JobId::new(SENDER_JOB), sender.principal.role(), &Tagged::Sender(sender))
     }
 
     /// Creates the input that tells `node` the lineage of the senders of the following messages, until the next such input.
@@ -109,13 +118,13 @@ impl Input {
     /// the same ID. An [`OpaqueMessage`](crate::node::OpaqueMessage) has the lineage itself.
     #[must_use]
     pub fn peer_lineage(node: NodeId, lineage: Option<Lineage>) -> Input {
-        encode(JobId::new(PEER_LINEAGE), Caller::Node(node), &Tagged::PeerLineage(lineage))
+        encode(JobId::new(PEER_LINEAGE_JOB), Caller::Node(node), &Tagged::PeerLineage(lineage))
     }
 
     /// Returns the sender that this input announces.
     #[must_use]
     pub fn announced_sender(&self) -> Option<Sender> {
         let Input::Request { id, request, .. } = self else { return None };
-        announced(ids::job_in(*id)?, request)
+        decode_sender(ids::job_in(*id)?, request)
     }
 }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::extension::Extension;
-use super::message;
+use super::message::{self, NO_CALL};
 use crate::base::codec;
 use crate::base::id::{BootId, NodeId};
 use crate::node::protocol::Incoming;
@@ -33,26 +33,25 @@ impl MessageWithLineage {
 impl From<Message> for MessageWithLineage {
     #[inline]
     fn from(message: Message) -> MessageWithLineage {
-        let unpack = || {
-            let (node, lineage, [content]) = decode_announcement(&message)? else { return None };
-            Some(MessageWithLineage {
-                sender: Some((node, lineage)),
-                message: codec::decode(content.command()?).ok()?,
-            })
-        };
-        unpack().unwrap_or(MessageWithLineage { sender: None, message })
+        unwrap_announcement(&message).unwrap_or(MessageWithLineage { sender: None, message })
     }
+}
+
+/// Returns the message inside an announcement, with its sender. Returns `None` for any other message.
+fn unwrap_announcement(announcement: &Message) -> Option<MessageWithLineage> {
+    let (node, lineage, [content]) = decode_announcement(announcement)? else { return None };
+    let message = codec::decode(content.command()?).ok()?;
+    Some(MessageWithLineage { sender: Some((node, lineage)), message })
 }
 
 impl From<MessageWithLineage> for Message {
     fn from(MessageWithLineage { sender, message }: MessageWithLineage) -> Message {
-        match sender {
-            Some((node, lineage)) if !message::decode(node, message.clone()).may_cross_lineages() => {
-                let content = Entry::of_command(Position::default(), codec::encode(&message));
-                encode_announcement(node, lineage, Some(content))
-            }
-            Some(_) | None => message,
+        let Some((node, lineage)) = sender else { return message };
+        if message::decode(node, message.clone()).may_cross_lineages() {
+            return message;
         }
+        let content = Entry::of_command(Position::default(), codec::encode(&message));
+        encode_announcement(node, lineage, Some(content))
     }
 }
 
@@ -63,7 +62,7 @@ impl Message {
         encode_announcement(node, lineage, None)
     }
 
-    /// Returns the lineage that such a message names.
+    /// Returns the lineage that a message of [`announcing_lineage`](Message::announcing_lineage) names.
     pub(crate) fn announced_lineage(&self) -> Option<Lineage> {
         let (_, lineage, []) = decode_announcement(self)? else { return None };
         Some(lineage)
@@ -73,12 +72,17 @@ impl Message {
 fn encode_announcement(node: NodeId, lineage: Lineage, content: Option<Entry>) -> Message {
     let announcement = Entry::of_command(Position::default(), Extension::SenderLineage(lineage).encode());
     let reply = Reply::Entries([announcement].into_iter().chain(content).collect());
-    Message::Forwarded { call: CallId { node, boot: BootId::default(), number: 0 }, reply: Box::new(reply) }
+    Message::Forwarded {
+        call: CallId { node, boot: BootId::default(), number: NO_CALL },
+        reply: Box::new(reply),
+    }
 }
 
 /// Returns the sender of an announcement, its lineage, and the entries after it.
 fn decode_announcement(message: &Message) -> Option<(NodeId, Lineage, &[Entry])> {
-    let Message::Forwarded { call: CallId { node, number: 0, .. }, reply } = message else { return None };
+    let Message::Forwarded { call: CallId { node, number: NO_CALL, .. }, reply } = message else {
+        return None;
+    };
     let Reply::Entries(entries) = &**reply else { return None };
     let (first, rest) = entries.split_first()?;
     let Extension::SenderLineage(lineage) = Extension::decode(first.command()?)? else { return None };

@@ -16,9 +16,12 @@ use crate::partition::replicas::traffic::Traffic;
 use crate::raft::{Content, Entry, Membership, Position};
 
 /// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
-const PROBE: u64 = 1 << 63;
+const PROBE_BIT: u64 = 1 << 63;
 
-/// Values of the length of a snapshot at index 0, which no snapshot has.
+/// A number that no call has.
+pub(super) const NO_CALL: u64 = 0;
+
+/// Kinds of a [`StateMessage`]. It travels as the chunk of a snapshot at index 0, which does not exist, with its kind as the length.
 const STATE_REQUEST: u64 = 1;
 const STATE_CHUNK: u64 = 2;
 const WANTS_SNAPSHOT: u64 = 3;
@@ -28,9 +31,10 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
         Message::Formation(message) => PeerMessage::Formation(message),
         Message::Raft(message) => PeerMessage::Raft(message),
         Message::Forward { call, term, proposal } => PeerMessage::Forward { call, term, proposal },
-        Message::Forwards { term, wanted } => {
-            PeerMessage::Forwards { term, proposals: attach_senders(wanted) }
+        Message::Forwards { term, wanted: items } => {
+            PeerMessage::Forwards { term, proposals: attach_senders(items) }
         }
+        // A response to the sender's own call carries extensions.
         Message::Forwarded { call, reply } if call.node == from => {
             decode_extensions(call.boot, &reply).unwrap_or(PeerMessage::Unknown)
         }
@@ -52,7 +56,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
         }
         Message::Meet { address } => PeerMessage::Meet { address },
         Message::Dismissed { node } => PeerMessage::Dismissed { node },
-        Message::Beat(beat) => PeerMessage::Beat(beat),
+        Message::Beat(heartbeat) => PeerMessage::Beat(heartbeat),
         Message::Alterations(alterations) => PeerMessage::Alterations(alterations),
         Message::Records(message) => records::decode(message),
     }
@@ -60,9 +64,8 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
 
 /// Encodes a message of the process with this node ID and boot number.
 pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
-    // No call has the number 0.
-    let no_call = CallId { node, boot, number: 0 };
-    let at = Position::default();
+    let no_call = CallId { node, boot, number: NO_CALL };
+    let no_position = Position::default();
     match message {
         PeerMessage::Formation(message) => Message::Formation(message),
         PeerMessage::Raft(message) => Message::Raft(message),
@@ -85,10 +88,10 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         }
         PeerMessage::Meet { address } => Message::Meet { address },
         PeerMessage::Dismissed { node } => Message::Dismissed { node },
-        PeerMessage::Beat(beat) => Message::Beat(beat),
+        PeerMessage::Beat(heartbeat) => Message::Beat(heartbeat),
         PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
         PeerMessage::Replicas(Traffic::Restart(restart)) => {
-            encode_extensions(no_call, at, [Extension::Restart(restart)])
+            encode_extensions(no_call, no_position, [Extension::Restart(restart)])
         }
         PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
@@ -96,26 +99,42 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             let extensions = [Extension::Introduction { rules, wants_reply }]
                 .into_iter()
                 .chain(initial_state.map(Extension::InitialState));
-            encode_extensions(CallId { boot, ..no_call }, at, extensions)
+            encode_extensions(CallId { boot, ..no_call }, no_position, extensions)
         }
-        PeerMessage::Behind => encode_extensions(no_call, at, [Extension::Behind]),
-        PeerMessage::EqualAges => encode_extensions(no_call, at, [Extension::EqualAges]),
-        PeerMessage::Fitness(fitness) => encode_extensions(no_call, at, [Extension::Fitness(fitness)]),
-        PeerMessage::CommandLimit(limit) => encode_extensions(no_call, at, [Extension::CommandLimit(limit)]),
-        PeerMessage::HashPoll(poll) => encode_extensions(no_call, at, [Extension::HashPoll(poll)]),
-        PeerMessage::Greeting(greeting) => encode_extensions(no_call, at, [Extension::Greeting(greeting)]),
-        PeerMessage::Sighting(sighting) => encode_extensions(no_call, at, [Extension::Sighting(sighting)]),
-        PeerMessage::Unreached(members) => encode_extensions(no_call, at, [Extension::Unreached(members)]),
-        PeerMessage::Superseded(by) => encode_extensions(no_call, at, [Extension::Superseded(by)]),
-        PeerMessage::DiskQuery(query) => encode_extensions(no_call, at, [Extension::DiskQuery(query)]),
-        PeerMessage::DiskReport(report) => encode_extensions(no_call, at, [Extension::DiskReport(report)]),
+        PeerMessage::Behind => encode_extensions(no_call, no_position, [Extension::Behind]),
+        PeerMessage::EqualAges => encode_extensions(no_call, no_position, [Extension::EqualAges]),
+        PeerMessage::Fitness(fitness) => {
+            encode_extensions(no_call, no_position, [Extension::Fitness(fitness)])
+        }
+        PeerMessage::CommandLimit(limit) => {
+            encode_extensions(no_call, no_position, [Extension::CommandLimit(limit)])
+        }
+        PeerMessage::HashPoll(poll) => encode_extensions(no_call, no_position, [Extension::HashPoll(poll)]),
+        PeerMessage::Greeting(greeting) => {
+            encode_extensions(no_call, no_position, [Extension::Greeting(greeting)])
+        }
+        PeerMessage::Sighting(sighting) => {
+            encode_extensions(no_call, no_position, [Extension::Sighting(sighting)])
+        }
+        PeerMessage::Unreached(members) => {
+            encode_extensions(no_call, no_position, [Extension::Unreached(members)])
+        }
+        PeerMessage::Superseded(later_lineage) => {
+            encode_extensions(no_call, no_position, [Extension::Superseded(later_lineage)])
+        }
+        PeerMessage::DiskQuery(query) => {
+            encode_extensions(no_call, no_position, [Extension::DiskQuery(query)])
+        }
+        PeerMessage::DiskReport(report) => {
+            encode_extensions(no_call, no_position, [Extension::DiskReport(report)])
+        }
         PeerMessage::OlderCluster { node, is_final } => {
-            encode_extensions(no_call, at, [Extension::OlderCluster { node, is_final }])
+            encode_extensions(no_call, no_position, [Extension::OlderCluster { node, is_final }])
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
             encode_extensions(no_call, applied, [Extension::ClusterAge { time, node, listing }])
         }
-        PeerMessage::Unknown => encode_extensions(no_call, at, []),
+        PeerMessage::Unknown => encode_extensions(no_call, no_position, []),
     }
 }
 
@@ -143,11 +162,11 @@ fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<I
 
 fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     let Reply::Entries(entries) = reply else { return None };
-    let extension = |position: usize| Extension::decode(entries.get(position)?.command()?);
-    Some(match extension(0)? {
+    let extension_at = |position: usize| Extension::decode(entries.get(position)?.command()?);
+    Some(match extension_at(0)? {
         Extension::Introduction { rules, wants_reply } => {
             let initial_state =
-                if let Some(Extension::InitialState(hash)) = extension(1) { Some(hash) } else { None };
+                if let Some(Extension::InitialState(hash)) = extension_at(1) { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })
         }
         Extension::InitialState(_) | Extension::SenderLineage(_) => return None,
@@ -159,7 +178,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::Greeting(greeting) => PeerMessage::Greeting(greeting),
         Extension::Sighting(sighting) => PeerMessage::Sighting(sighting),
         Extension::Unreached(members) => PeerMessage::Unreached(members),
-        Extension::Superseded(by) => PeerMessage::Superseded(by),
+        Extension::Superseded(later_lineage) => PeerMessage::Superseded(later_lineage),
         Extension::DiskQuery(query) => PeerMessage::DiskQuery(query),
         Extension::DiskReport(report) => PeerMessage::DiskReport(report),
         Extension::Restart(restart) => PeerMessage::Replicas(Traffic::Restart(restart)),
@@ -173,26 +192,30 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
 /// Puts an item that names the sender before each run of that sender's proposals.
 fn name_senders(proposals: Vec<(CallId, Submitted)>, no_call: CallId) -> Vec<(CallId, Proposal)> {
     let mut items = Vec::with_capacity(proposals.len() + 1);
-    let mut named = None;
+    let mut previous_sender = None;
     for (call, Submitted { sender, proposal }) in proposals {
-        if let Some(sender) = sender.filter(|sender| named.as_ref() != Some(sender)) {
+        if let Some(sender) = sender
+            && previous_sender.as_ref() != Some(&sender)
+        {
             items.push((no_call, Proposal::Command(envelope::encode(&Tagged::Sender(*sender)))));
-            named = Some(sender);
+            previous_sender = Some(sender);
         }
         items.push((call, proposal));
     }
     items
 }
 
+/// Reverses [`name_senders`].
 fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
     let mut proposals = Vec::with_capacity(items.len());
     let mut sender = None;
     for (call, proposal) in items {
-        if call.number > 0 {
+        if call.number != NO_CALL {
             proposals.push((call, Submitted { sender: sender.clone(), proposal }));
-        } else if let Some(Tagged::Sender(named)) = proposal.command().and_then(|bytes| Tagged::decode(bytes))
+        } else if let Some(bytes) = proposal.command()
+            && let Some(Tagged::Sender(next_sender)) = Tagged::decode(bytes)
         {
-            sender = Some(Arc::new(named));
+            sender = Some(Arc::new(next_sender));
         } else {
             sender = None;
         }
@@ -201,25 +224,26 @@ fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
 }
 
 fn encode_probe(probe: Probe) -> CallId {
-    CallId { node: probe.node, boot: probe.boot, number: PROBE | probe.sent_micros }
+    CallId { node: probe.node, boot: probe.boot, number: PROBE_BIT | probe.sent_micros }
 }
 
 fn decode_probe(call: CallId) -> Option<Probe> {
     let CallId { node, boot, number } = call;
-    (number & PROBE != 0).then_some(Probe { node, boot, sent_micros: number & !PROBE })
+    let is_probe = number & PROBE_BIT != 0;
+    is_probe.then_some(Probe { node, boot, sent_micros: number & !PROBE_BIT })
 }
 
 fn encode_state_message(message: StateMessage) -> SnapshotMessage {
-    let (length, offset, bytes) = match message {
-        StateMessage::Request(number, request) => (STATE_REQUEST, number, request),
-        StateMessage::Chunk(number, chunk) => (STATE_CHUNK, number, chunk),
+    let (kind, offset, bytes) = match message {
+        StateMessage::Request(request_number, request) => (STATE_REQUEST, request_number, request),
+        StateMessage::Chunk(request_number, chunk) => (STATE_CHUNK, request_number, chunk),
         StateMessage::WantsSnapshot(index) => (WANTS_SNAPSHOT, index.value(), Bytes::new()),
     };
     let meta = SnapshotMeta {
         term: Term::default(),
         at: Position::default(),
         membership: Membership::default(),
-        length,
+        length: kind,
         checksum: 0,
     };
     SnapshotMessage::Part { parcel: meta, offset, bytes }

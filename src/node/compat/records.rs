@@ -12,29 +12,29 @@ use crate::partition::replicas::io::{Delivery, Message, Output};
 use crate::partition::replicas::traffic::{Action, Traffic, WindowProbe};
 
 /// Leader epoch of the fetch that asks for a repair.
-const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
 /// Partition that a probe fetches. No topic has this ID, since no log entry has the index 0.
-const PROBE: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };
+const PROBE_PARTITION: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };
 
 pub(super) fn decode(mut message: Message) -> PeerMessage {
-    let request = |partition, fetch: &Fetch| RepairRequest {
-        session: fetch.session,
-        partition,
-        offsets: fetch.at..fetch.knows.0,
+    let repair_request = |partition, fetch: &Fetch| {
+        // The end of the range takes the place of the follower's high watermark.
+        let (end_offset, _) = fetch.knows;
+        RepairRequest { session: fetch.session, partition, offsets: fetch.at..end_offset }
     };
     match &mut message {
-        Message::Fetch(all) => {
-            if let [(partition, fetch)] = &all[..]
-                && fetch.leader_epoch == REPAIR
+        Message::Fetch(fetches) => {
+            if let [(partition, fetch)] = &fetches[..]
+                && fetch.leader_epoch == REPAIR_EPOCH
             {
-                return PeerMessage::Repair(RepairMessage::Request(request(*partition, fetch)));
+                return PeerMessage::Repair(RepairMessage::Request(repair_request(*partition, fetch)));
             }
         }
-        Message::Fetched(all) => {
-            if let [Delivery { partition, fetched, records }] = &mut all[..]
-                && fetched.fetch.leader_epoch == REPAIR
+        Message::Fetched(deliveries) => {
+            if let [Delivery { partition, fetched, records }] = &mut deliveries[..]
+                && fetched.fetch.leader_epoch == REPAIR_EPOCH
             {
-                let request = request(*partition, &fetched.fetch);
+                let request = repair_request(*partition, &fetched.fetch);
                 return PeerMessage::Repair(RepairMessage::Answer(request, core::mem::take(records)));
             }
         }
@@ -43,37 +43,41 @@ pub(super) fn decode(mut message: Message) -> PeerMessage {
 }
 
 fn decode_traffic(message: Message) -> Traffic {
-    let probe = |fetch: &Fetch| WindowProbe { session: fetch.session, number: fetch.at.value() };
+    let probe_in = |fetch: &Fetch| WindowProbe { session: fetch.session, number: fetch.at.value() };
     match &message {
-        Message::Fetch(all) if let [(PROBE, fetch)] = &all[..] => Traffic::Probe(probe(fetch)),
-        Message::Fetched(all) if let [Delivery { partition: PROBE, fetched, .. }] = &all[..] => {
-            Traffic::Echo(probe(&fetched.fetch))
+        Message::Fetch(fetches) if let [(PROBE_PARTITION, fetch)] = &fetches[..] => {
+            Traffic::Probe(probe_in(fetch))
+        }
+        Message::Fetched(deliveries)
+            if let [Delivery { partition: PROBE_PARTITION, fetched, .. }] = &deliveries[..] =>
+        {
+            Traffic::Echo(probe_in(&fetched.fetch))
         }
         Message::Fetch(_) | Message::Fetched(_) => Traffic::Replication(message),
     }
 }
 
 pub(super) fn encode_repair(message: RepairMessage) -> Message {
-    let fetch = |request: &RepairRequest| Fetch {
+    let fetch_for = |request: &RepairRequest| Fetch {
         session: request.session,
-        leader_epoch: REPAIR,
+        leader_epoch: REPAIR_EPOCH,
         at: request.offsets.start,
         last_epoch: None,
         knows: (request.offsets.end, Offset::default()),
     };
     match message {
-        RepairMessage::Request(request) => Message::Fetch(vec![(request.partition, fetch(&request))]),
+        RepairMessage::Request(request) => Message::Fetch(vec![(request.partition, fetch_for(&request))]),
         RepairMessage::Answer(request, records) => {
             let answer = Answer::Matches { high_watermark: Offset::default(), start: Offset::default() };
-            let fetched = Fetched { fetch: fetch(&request), answer };
+            let fetched = Fetched { fetch: fetch_for(&request), answer };
             Message::Fetched(vec![Delivery { partition: request.partition, fetched, records }])
         }
     }
 }
 
-/// Returns the released form of a message. It has no space for tombstones, so a node sends those as an extension.
+/// Returns the released form of a message. That form omits the tombstones of a restart, so a node sends a restart as an extension.
 pub(super) fn encode_traffic(traffic: Traffic) -> Message {
-    let fetch = |probe: WindowProbe| Fetch {
+    let fetch_for = |probe: WindowProbe| Fetch {
         session: probe.session,
         leader_epoch: LeaderEpoch::default(),
         at: Offset::new(probe.number),
@@ -83,10 +87,11 @@ pub(super) fn encode_traffic(traffic: Traffic) -> Message {
     match traffic {
         Traffic::Replication(message) => message,
         Traffic::Restart(restart) => Message::Fetched(vec![restart.delivery()]),
-        Traffic::Probe(probe) => Message::Fetch(vec![(PROBE, fetch(probe))]),
+        Traffic::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, fetch_for(probe))]),
         Traffic::Echo(probe) => {
-            let fetched = Fetched { fetch: fetch(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };
-            Message::Fetched(vec![Delivery { partition: PROBE, fetched, records: Vec::new() }])
+            let fetched =
+                Fetched { fetch: fetch_for(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };
+            Message::Fetched(vec![Delivery { partition: PROBE_PARTITION, fetched, records: Vec::new() }])
         }
     }
 }

@@ -7,10 +7,11 @@ use super::{envelope, exchange};
 
 /// Replaces the user data in a command, a query or an answer by `fill`, and keeps what the node reads.
 pub(crate) fn payload(bytes: &[u8], fill: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
-    exchange::encode_again(bytes).unwrap_or_else(|| {
-        let (for_node, of_user) = envelope::split(bytes);
-        [for_node, &fill(of_user)].concat().into()
-    })
+    if let Some(redacted_exchange) = exchange::encode_redacted(bytes) {
+        return redacted_exchange;
+    }
+    let (head, user_data) = envelope::split(bytes);
+    [head, &fill(user_data)].concat().into()
 }
 
 /// Returns whether [`payload`] keeps the first bytes of this command, query or answer.
@@ -20,5 +21,6 @@ pub(crate) fn keeps_head(bytes: &[u8]) -> bool {
 
 /// Redacts the content of an entry that carries a message. Returns `None` for any other entry.
 pub(crate) fn entry(bytes: &[u8]) -> Option<Bytes> {
+    // While a redaction is active, encoding replaces the user data.
     Extension::decode(bytes).map(|extension| extension.encode())
 }

@@ -13,14 +13,14 @@ const DENIED: &str = "access denied: ";
 const ONLY_COPY: &str = "the removal would lose records: ";
 
 /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
-fn disk_full() -> Rejection {
+fn disk_full_carrier() -> Rejection {
     Rejection::NotRecorded(Rejection::DiskFull.to_string())
 }
 
 /// Encodes a rejection for a cluster at this feature level, whose nodes and clients may not know it yet.
 pub(in crate::node) fn encode(rejection: Rejection, feature_level: u16) -> Rejection {
     if rejection == Rejection::DiskFull && feature_level < DISK_FULL_REJECTION {
-        disk_full()
+        disk_full_carrier()
     } else {
         rejection
     }
@@ -35,7 +35,7 @@ pub(crate) fn decode(rejection: Rejection) -> Rejection {
         Rejection::Denied(text.to_owned())
     } else if let Some(text) = text.strip_prefix(ONLY_COPY) {
         Rejection::OnlyCopy(text.to_owned())
-    } else if rejection == disk_full() {
+    } else if rejection == disk_full_carrier() {
         Rejection::DiskFull
     } else {
         rejection
@@ -63,5 +63,5 @@ pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
 ) -> Result<Rejection, D::Error> {
     // A follower passes the carrier of a full disk on as it is, because its client may be of an earlier release.
     let rejection = Rejection::deserialize(deserializer)?;
-    Ok(if rejection == disk_full() { rejection } else { decode(rejection) })
+    Ok(if rejection == disk_full_carrier() { rejection } else { decode(rejection) })
 }

@@ -25,8 +25,8 @@ impl From<Request> for RemoteRequest {
             Request::HandOver { to } => RemoteRequest::HandOver { to },
             Request::Metadata => RemoteRequest::Metadata,
             Request::FollowMetadata { after } => RemoteRequest::FollowMetadata { after },
-            Request::Ask { partition, epoch, ask } => {
-                RemoteRequest::Partition { partition, epoch, request: ask }
+            Request::Ask { partition, epoch, ask: partition_request } => {
+                RemoteRequest::Partition { partition, epoch, request: partition_request }
             }
             Request::Explain { node } => RemoteRequest::Explain { node },
             Request::Record => RemoteRequest::WriteFlight,
@@ -37,10 +37,10 @@ impl From<Request> for RemoteRequest {
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
         // The server and the audit log go by the direction alone, so it must fit the questions.
-        let mut questions = exchange.questions.iter();
-        let is_misplaced = questions
-            .any(|(_, addressed)| addressed.question.is_of_producer() != (direction == Direction::Write));
-        return if is_misplaced {
+        let is_write = direction == Direction::Write;
+        let has_wrong_direction =
+            exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer() != is_write);
+        return if has_wrong_direction {
             RemoteRequest::Illegal
         } else {
             RemoteRequest::Exchange(direction, exchange)
@@ -148,7 +148,8 @@ impl Request {
     #[doc(hidden)]
     #[must_use]
     pub fn is_export(&self) -> bool {
-        matches!(self, Request::QueryStale { query } if matches!(Tagged::decode(query), Some(Tagged::Export(..))))
+        let Request::QueryStale { query } = self else { return false };
+        matches!(Tagged::decode(query), Some(Tagged::Export(..)))
     }
 }
 

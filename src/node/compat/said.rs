@@ -1,6 +1,6 @@
 //! The values that a state machine has returned, in a [flight recording](crate::flight).
 //!
-//! [`Said`] has three variants, and the call that the replay is making decides what the next one means. [`Tap`] writes them, and
+//! A [`Said`] is one such value. It has only three variants, and the call that the replay is making decides what the next one means. [`Tap`] writes them, and
 //! [`Playback`] has the matching method for each.
 
 use core::cell::{Cell, RefCell};
@@ -26,13 +26,15 @@ impl Tap {
 
     pub(in crate::node) fn take(&self) -> Vec<Said> {
         // The next batch of commands has about as many answers.
-        let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
-        self.0.borrow_mut().as_mut().map(take).unwrap_or_default()
+        let mut recorded = self.0.borrow_mut();
+        let Some(values) = &mut *recorded else { return Vec::new() };
+        let next_values = Vec::with_capacity(values.len());
+        core::mem::replace(values, next_values)
     }
 
-    fn push(&self, said: impl FnOnce() -> Said) {
-        if let Some(all) = &mut *self.0.borrow_mut() {
-            all.push(said());
+    fn push(&self, make_value: impl FnOnce() -> Said) {
+        if let Some(values) = &mut *self.0.borrow_mut() {
+            values.push(make_value());
         }
     }
 
@@ -58,10 +60,11 @@ impl Tap {
 
     /// Records the waiting queries that a change has released. A redacted recording could not match their keys.
     pub(in crate::node) fn released(&self, numbers: &[u64]) {
-        // The first byte of an option is never that of another kind of envelope, unlike the length of a long list.
+        // Without the `Some`, the length of a long list could be mistaken for the kind of another envelope.
         self.push(|| Said::Answer(envelope::encode(&Some(numbers))));
     }
 
+    /// Records whether the state machine has authorized a command or a query.
     pub(in crate::node) fn verdict(&self, verdict: &Result<(), Denial>) {
         self.push(|| Said::Restored(verdict.as_ref().copied().map_err(Denial::to_string)));
     }
@@ -70,9 +73,10 @@ impl Tap {
         self.push(|| Said::Answer(envelope::encode(&deadline)));
     }
 
+    /// Records whether a command makes the state larger.
     pub(in crate::node) fn grows(&self, grows: bool) {
         // Of a redacted answer, a recording keeps only the length.
-        self.push(|| Said::Answer(vec![0; usize::from(grows)].into()));
+        self.push(|| Said::Answer(if grows { vec![0].into() } else { Bytes::new() }));
     }
 
     /// Records the hashes at a mark, and the error if the state could not be read back.
@@ -86,14 +90,14 @@ impl Tap {
     }
 
     pub(in crate::node) fn restored(&self, error: Option<&RestoreError>) {
-        self.outcome(error.map(|error| error.0.as_str()));
+        self.record_outcome(error.map(|error| error.0.as_str()));
     }
 
     pub(in crate::node) fn restore_panicked(&self, message: &str) {
         self.push(|| Said::State(Bytes::copy_from_slice(message.as_bytes())));
     }
 
-    fn outcome(&self, error: Option<&str>) {
+    fn record_outcome(&self, error: Option<&str>) {
         self.push(|| Said::Restored(error.map_or(Ok(()), |error| Err(error.to_owned()))));
     }
 }
@@ -101,13 +105,13 @@ impl Tap {
 /// Returns the recorded values in order, and defaults after the last one. It unwinds where the recorded call has panicked.
 #[derive(Debug, Default)]
 pub(crate) struct Playback {
-    said: RefCell<VecDeque<Said>>,
+    values: RefCell<VecDeque<Said>>,
     missed: Cell<u64>,
 }
 
 impl Playback {
-    pub(crate) fn new(said: VecDeque<Said>) -> Playback {
-        Playback { said: RefCell::new(said), missed: Cell::new(0) }
+    pub(crate) fn new(values: VecDeque<Said>) -> Playback {
+        Playback { values: RefCell::new(values), missed: Cell::new(0) }
     }
 
     /// Returns the number of calls for which the recording had no value.
@@ -117,22 +121,22 @@ impl Playback {
 
     pub(crate) fn answer(&self) -> Bytes {
         if let Some(Said::Restored(Err(message))) =
-            self.take_if(|said| matches!(said, Said::Restored(Err(_))))
+            self.take_if(|value| matches!(value, Said::Restored(Err(_))))
         {
             std::panic::resume_unwind(Box::new(message));
         }
-        match self.expect(|said| matches!(said, Said::Answer(_))) {
+        match self.take_or_count_miss(|value| matches!(value, Said::Answer(_))) {
             Some(Said::Answer(answer)) => answer,
             Some(_) | None => Bytes::new(),
         }
     }
 
     pub(crate) fn is_frozen_query(&self) -> bool {
-        self.take_if(|said| *said == Said::Restored(Ok(()))).is_some()
+        self.take_if(|value| *value == Said::Restored(Ok(()))).is_some()
     }
 
     pub(crate) fn is_waiting_query(&self) -> bool {
-        self.take_if(|said| matches!(said, Said::State(_))).is_some()
+        self.take_if(|value| matches!(value, Said::State(_))).is_some()
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
@@ -149,37 +153,37 @@ impl Playback {
     }
 
     pub(crate) fn initial_state(&self) -> Bytes {
-        match self.expect(|said| matches!(said, Said::State(_))) {
+        match self.take_or_count_miss(|value| matches!(value, Said::State(_))) {
             Some(Said::State(state)) => state,
             Some(_) | None => Bytes::new(),
         }
     }
 
     pub(crate) fn restored(&self) -> Result<(), RestoreError> {
-        if let Some(Said::State(message)) = self.take_if(|said| matches!(said, Said::State(_))) {
+        if let Some(Said::State(message)) = self.take_if(|value| matches!(value, Said::State(_))) {
             std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&message).into_owned()));
         }
-        self.outcome().map_or(Ok(()), |reason| Err(RestoreError(reason)))
+        self.take_outcome().map_err(RestoreError)
     }
 
-    fn outcome(&self) -> Option<String> {
-        match self.expect(|said| matches!(said, Said::Restored(_))) {
-            Some(Said::Restored(result)) => result.err(),
-            Some(_) | None => None,
+    fn take_outcome(&self) -> Result<(), String> {
+        match self.take_or_count_miss(|value| matches!(value, Said::Restored(_))) {
+            Some(Said::Restored(result)) => result,
+            Some(_) | None => Ok(()),
         }
     }
 
-    fn take_if(&self, fits: impl FnOnce(&Said) -> bool) -> Option<Said> {
-        self.said.borrow_mut().pop_front_if(|said| fits(said))
+    fn take_if(&self, is_expected: impl FnOnce(&Said) -> bool) -> Option<Said> {
+        self.values.borrow_mut().pop_front_if(|value| is_expected(value))
     }
 
     /// Takes the next value if it fits the call, and otherwise counts the call as missed.
-    fn expect(&self, fits: impl FnOnce(&Said) -> bool) -> Option<Said> {
-        let said = self.take_if(fits);
-        if said.is_none() {
+    fn take_or_count_miss(&self, is_expected: impl FnOnce(&Said) -> bool) -> Option<Said> {
+        let value = self.take_if(is_expected);
+        if value.is_none() {
             self.missed.set(self.missed.get() + 1);
         }
-        said
+        value
     }
 }
 
@@ -189,7 +193,7 @@ impl Replay for Playback {
     }
 
     fn verdict(&self) -> Result<(), Denial> {
-        self.outcome().map_or(Ok(()), |reason| Err(Denial::new(reason)))
+        self.take_outcome().map_err(Denial::new)
     }
 
     fn released(&self) -> Vec<u64> {

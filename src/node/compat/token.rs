@@ -3,20 +3,20 @@
 use crate::base::id::{PeerName, Token};
 use crate::cluster_state::directory::Listing;
 
-const NONE: Token = Token::new(u64::MAX);
+const NO_TOKEN: Token = Token::new(u64::MAX);
 
 pub(super) fn encode(token: Option<Token>) -> Token {
-    token.unwrap_or(NONE)
+    token.unwrap_or(NO_TOKEN)
 }
 
 pub(super) fn decode(token: Token) -> Option<Token> {
-    (token != NONE).then_some(token)
+    (token != NO_TOKEN).then_some(token)
 }
 
 impl Listing {
     /// Returns the entry of a member that an operator has added, and that has not announced itself yet.
     pub(in crate::node) fn unclaimed(address: PeerName, votes: bool) -> Listing {
-        Listing { address, token: NONE, votes }
+        Listing { address, token: NO_TOKEN, votes }
     }
 
     /// Returns the token of the member's disk, once the member has announced itself.

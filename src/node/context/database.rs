@@ -12,7 +12,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Problem;
 
-/// Time for which a failed read is a problem, unless the same reader succeeds. Only a success ends that of an audit.
+/// Time for which a failed read is a problem, unless the same reader succeeds. The failure of an audit does not expire.
 const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -21,20 +21,21 @@ pub(in crate::node) struct DatabaseStatus {
     pub(in crate::node) resources: Resources,
     /// Cost of the commands that were applied since that round began.
     unmeasured_cost: u64,
-    /// Cost of those that were applied since the running round began.
+    /// Cost of the commands that were applied since the running round began.
     cost_since_round_start: u64,
     /// Time of the last read of each kind, if it has failed.
     failures: SortedMap<DatabaseReader, Instant>,
 }
 
 impl DatabaseStatus {
-    pub(in crate::node) fn cost(&self, length: usize) -> u64 {
-        disk_cost(length, self.resources.reserve)
+    /// Returns the disk space that a command of this length may take, in bytes.
+    pub(in crate::node) fn cost(&self, command_length: usize) -> u64 {
+        disk_cost(command_length, self.resources.reserve)
     }
 
-    pub(in crate::node) fn count_command(&mut self, length: usize) {
-        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.cost(length));
-        self.cost_since_round_start = self.cost_since_round_start.saturating_add(self.cost(length));
+    pub(in crate::node) fn count_command(&mut self, command_length: usize) {
+        self.unmeasured_cost = self.unmeasured_cost.saturating_add(self.cost(command_length));
+        self.cost_since_round_start = self.cost_since_round_start.saturating_add(self.cost(command_length));
     }
 
     pub(in crate::node) fn begin_round(&mut self) {
@@ -44,16 +45,21 @@ impl DatabaseStatus {
     pub(in crate::node) fn end_round(&mut self, now: Instant, resources: Resources) {
         self.resources = resources;
         self.unmeasured_cost = self.cost_since_round_start;
-        self.failures.retain(|reader, at| *reader == DatabaseReader::Audit || now < *at + FAILURE_RETENTION);
+        self.failures.retain(|reader, failed_at| {
+            *reader == DatabaseReader::Audit || now < *failed_at + FAILURE_RETENTION
+        });
     }
 
+    /// Returns whether half of the window is used up.
     pub(in crate::node) fn needs_round(&self) -> bool {
         self.resources.window.is_some_and(|window| self.cost_since_round_start >= window.div_ceil(2))
     }
 
-    /// Returns whether another command may follow those of this cost, which are not applied yet.
-    pub(in crate::node) fn admits_after(&self, in_flight: u64) -> bool {
-        self.resources.window.is_none_or(|window| self.unmeasured_cost.saturating_add(in_flight) < window)
+    /// Returns whether another command fits into the window, after the commands that are not applied yet.
+    pub(in crate::node) fn admits_after(&self, in_flight_cost: u64) -> bool {
+        self.resources
+            .window
+            .is_none_or(|window| self.unmeasured_cost.saturating_add(in_flight_cost) < window)
     }
 
     pub(in crate::node) fn record_failure(&mut self, now: Instant, reader: DatabaseReader) {
@@ -66,15 +72,15 @@ impl DatabaseStatus {
 
     pub(in crate::node) fn problems(&self) -> impl Iterator<Item = Problem> {
         let Resources { usage, is_full, missing_bytes, .. } = self.resources;
-        let space = if let Some(missing_bytes) = missing_bytes {
+        let space_problem = if let Some(missing_bytes) = missing_bytes {
             Some(Problem::NoRoomForState { missing_bytes })
         } else if is_full {
             usage.free_bytes.map(|free_bytes| Problem::DatabaseFull { free_bytes })
         } else {
             None
         };
-        let unreadable =
+        let read_problem =
             self.failures.keys().next().map(|reader| Problem::DatabaseUnreadable { reader: *reader });
-        space.into_iter().chain(unreadable)
+        space_problem.into_iter().chain(read_problem)
     }
 }

@@ -10,12 +10,13 @@ use crate::node::Unfitness;
 use crate::node::protocol::fitness::Fitness;
 
 /// Number of longest election timeouts for which a report counts.
-const VALID_FACTOR: u32 = 4;
-/// Delay that is assumed for a member without a report, in the same unit. It takes over only from a leader that is far slower.
-const UNKNOWN_FACTOR: u32 = 2;
+const REPORT_LIFETIME_FACTOR: u32 = 4;
+/// Number of longest election timeouts that is assumed as the delay of a member without a report. Such a member takes over
+/// only from a leader that is far slower.
+const UNKNOWN_DELAY_FACTOR: u32 = 2;
 
 impl Context {
-    /// Returns the fitness of a member. One of an earlier release shows only that it is behind, or fetches its state.
+    /// Returns the fitness of a member. A member that runs an earlier release shows only that it is behind, or fetches its state.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
         let report = self.reports.peers.get(&node).copied().unwrap_or_default();
         if let Some(FitnessReport { fitness, .. }) = report.fitness {
@@ -23,14 +24,21 @@ impl Context {
         }
         let lag = if report.behind_until.is_some() { self.election_timeout() } else { Duration::ZERO };
         let obstacle = report.fetching_until.is_some().then_some(Unfitness::LacksState);
-        Fitness { obstacle, lag, last_delay: self.election_timeout() * UNKNOWN_FACTOR, ..Fitness::default() }
+        Fitness {
+            obstacle,
+            lag,
+            last_delay: self.election_timeout() * UNKNOWN_DELAY_FACTOR,
+            ..Fitness::default()
+        }
     }
 
     /// Returns whether a member has reported its fitness within the interval of the reports.
     pub(in crate::node) fn has_just_reported(&self, node: NodeId) -> bool {
-        let interval = self.config.timing.election_timeout.start;
-        let latest = self.reports.peers.get(&node).and_then(|report| report.fitness);
-        latest.is_some_and(|latest| latest.expires_at + interval >= self.report_expiry())
+        let report_interval = self.config.timing.election_timeout.start;
+        let Some(report) = self.reports.peers.get(&node) else { return false };
+        let Some(fitness_report) = report.fitness else { return false };
+        // Every report is valid for equally long, so the expiries are as far apart as the arrivals.
+        fitness_report.expires_at + report_interval >= self.report_expiry()
     }
 
     /// Returns whether a member lacks its state. It then votes, but acknowledges no entry and cannot lead.
@@ -47,17 +55,18 @@ impl Context {
     pub(in crate::node) fn command_limit(&self) -> Option<u64> {
         let is_full_voter =
             |node: NodeId| self.fitness_of(node).obstacle == Some(Unfitness::DiskFull) && self.is_voter(node);
-        let reports = self.reports.peers.iter().filter(|(node, _)| is_full_voter(**node));
-        let limits = reports.filter_map(|(_, report)| report.fitness?.command_limit);
-        limits.chain(self.database.resources.command_limit).min()
+        let full_voters = self.reports.peers.iter().filter(|(node, _)| is_full_voter(**node));
+        let fitness_reports = full_voters.filter_map(|(_, report)| report.fitness);
+        let peer_limits = fitness_reports.filter_map(|report| report.command_limit);
+        peer_limits.chain(self.database.resources.command_limit).min()
     }
 
     /// Records the limit that follows a report of the fitness. Without such a report, it is ignored.
     pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, limit: Option<u64>) {
         if let Some(report) = self.reports.peers.get_mut(&node)
-            && let Some(latest) = &mut report.fitness
+            && let Some(fitness_report) = &mut report.fitness
         {
-            latest.command_limit = limit;
+            fitness_report.command_limit = limit;
         }
     }
 
@@ -73,7 +82,7 @@ impl Context {
         }
         let expires_at = self.report_expiry();
         let report = self.reports.peers.entry(node).or_default();
-        let command_limit = report.fitness.and_then(|previous| previous.command_limit);
+        let command_limit = report.fitness.and_then(|previous_report| previous_report.command_limit);
         report.fitness = Some(FitnessReport { fitness, expires_at, command_limit });
     }
 
@@ -81,7 +90,7 @@ impl Context {
     pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
         if self.is_voter(node) {
             let expires_at = self.now + self.election_timeout() / 2;
-            self.reports.throttle(node, expires_at);
+            self.reports.start_throttling(node, expires_at);
         }
         if self.is_member(node) {
             let expires_at = self.report_expiry();
@@ -89,7 +98,8 @@ impl Context {
         }
     }
 
+    /// Returns the time at which a report expires that arrives now.
     fn report_expiry(&self) -> Instant {
-        self.now + self.election_timeout() * VALID_FACTOR
+        self.now + self.election_timeout() * REPORT_LIFETIME_FACTOR
     }
 }

@@ -56,6 +56,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) expected_lineage: Option<Lineage>,
     /// Size of the hash ring, if this node bootstraps a cluster and it is not the default.
     pub(super) virtual_nodes: Option<u32>,
+    /// The access policy, including the changes in the log that are not applied yet.
     pub(super) access: LoggedPolicy,
     /// Latest snapshot, once the cluster has formed.
     pub(super) snapshot: Option<Snapshot>,
@@ -75,10 +76,10 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) driver: DriverCapabilities,
     /// Whether the state is in a database.
     pub(super) is_on_disk: bool,
-    /// Whether that database is not known to contain the state.
+    /// Whether the database may lack the state, so that the node must verify or fetch it first.
     pub(super) lacks_state: bool,
     pub(super) database: DatabaseStatus,
-    /// Bytes of that state which were sent to other nodes.
+    /// Bytes of the state on disk that were sent to other nodes.
     pub(super) state_bytes_sent: u64,
     /// Next deadline of the state machine.
     pub(super) timer: Option<ClusterTime>,
@@ -102,7 +103,7 @@ pub(super) struct LeadershipStart {
 
 impl<R, J> Context<R, J> {
     /// Returns a copy without jobs, and with another form of Raft.
-    pub(super) fn copy_with<T, K: Default>(&self, raft: Option<T>) -> Context<T, K> {
+    pub(super) fn copy_with_raft<T, K: Default>(&self, raft: Option<T>) -> Context<T, K> {
         Context {
             raft,
             jobs: K::default(),
@@ -194,16 +195,16 @@ impl Context {
     }
 
     pub(super) fn is_member(&self, node: NodeId) -> bool {
-        self.membership().is_some_and(|members| members.contains(node))
+        self.membership().is_some_and(|membership| membership.contains(node))
     }
 
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.membership().is_some_and(|members| members.is_voter(node))
+        self.membership().is_some_and(|membership| membership.is_voter(node))
     }
 
     /// Returns whether a node is a member, or has ever been one.
     pub(super) fn was_ever_member(&self, node: NodeId) -> bool {
-        self.membership().is_some_and(|members| members.has_known(node))
+        self.membership().is_some_and(|membership| membership.has_known(node))
     }
 
     /// Returns whether the access policy revokes the name of a node, even if the node is a member.
@@ -221,27 +222,32 @@ impl Context {
         self.cluster_state.lineage().or(self.expected_lineage)
     }
 
-    /// Checks that this node is no member yet, and may join only one lineage.
+    /// Returns whether this node is not a member yet, and may join only the cluster with the expected lineage.
     pub(super) fn is_joining_lineage(&self) -> bool {
         self.raft.is_none() && self.expected_lineage.is_some()
     }
 
-    /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode that.
+    /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode such a message.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
         let is_sent = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
         if is_sent { self.lineage() } else { None }
     }
 
-    /// Checks that a node was removed, and that no joint change still counts its vote. So was each node that a lost log may have added.
+    /// Returns whether a node was removed, and no joint change still counts its vote.
+    ///
+    /// A node that only a lost log may have added counts as removed, too.
     pub(super) fn was_removed(&self, node: NodeId) -> bool {
-        self.membership().is_some_and(|members| members.removed().contains(&node) && !members.contains(node))
-            || self.may_be_lost(node)
+        let is_removed = |membership: &raft::Membership| {
+            membership.removed().contains(&node) && !membership.contains(node)
+        };
+        self.membership().is_some_and(is_removed) || self.may_be_lost(node)
     }
 
     /// Checks whether a log that a recovery or restore has lost may have assigned this ID.
     pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
-        self.cluster_state.loss().is_some_and(|loss| Some(node) <= loss.last_assigned)
-            && self.membership().is_some_and(|members| !members.has_known(node))
+        let Some(recovery) = self.cluster_state.loss() else { return false };
+        let may_be_assigned = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
+        may_be_assigned && self.membership().is_some_and(|membership| !membership.has_known(node))
     }
 
     /// Checks that the log has reached the feature level of access control, even if that is not applied yet.
@@ -296,13 +302,13 @@ impl Context {
     /// Returns the highest feature level that this node understands.
     pub(super) fn supported_feature_level(&self) -> u16 {
         let configured_max = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
-        self.config
-            .partitioning
-            .as_ref()
-            .map_or(configured_max, |partitioning| partitioning.features.min(configured_max))
+        match &self.config.partitioning {
+            Some(partitioning) => partitioning.features.min(configured_max),
+            None => configured_max,
+        }
     }
 
-    /// Input -> raft, if consensus has started.
+    /// Passes an input to Raft, if consensus has started.
     pub(super) fn handle_raft(&mut self, input: raft::Input) {
         if matches!(input, raft::Input::HandOver(_)) {
             self.transfer_term = self.soft_state().map(|soft_state| soft_state.term);
@@ -321,14 +327,14 @@ impl Context {
         }
     }
 
-    /// Counts work towards the limit of this step, beyond 1 for each entry.
+    /// Counts work towards the budget of this step, beyond the one unit that each entry costs.
     pub(super) fn count_work(&mut self, work: usize) {
         if let Some(raft) = &mut self.raft {
             raft.note_work(work);
         }
     }
 
-    /// Uses up that limit, so that further committed entries wait for the next step.
+    /// Uses up the budget of this step, so that further committed entries wait for the next step.
     pub(super) fn exhaust_step_budget(&mut self) {
         self.count_work(usize::MAX);
     }

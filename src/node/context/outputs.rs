@@ -14,8 +14,8 @@ use crate::raft::{self, Position};
 
 /// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
 const STALL_FACTOR: u32 = 4;
-/// Maximum length of a state that the node joins, decodes or frees itself, in parts of a transfer.
-const PARTS_PER_STEP: u64 = 4;
+/// Maximum length of a state that the node joins, decodes or frees itself, in chunks of a snapshot transfer.
+const CHUNKS_PER_STEP: u64 = 4;
 
 impl Context {
     /// Sends a message that depends on no write.
@@ -23,16 +23,17 @@ impl Context {
         self.send_when_durable(Peer::Node(node), message, None);
     }
 
+    /// Sends a message as soon as the `Ready` with the number `after` is durable.
     pub(in crate::node) fn send_when_durable(
         &mut self,
         to: Peer,
         message: PeerMessage,
         after: Option<raft::ReadyNumber>,
     ) {
-        let held_before = self.gate.held();
+        let held_count_before = self.gate.held_count();
         if let Some(outbound) = self.gate.send_when_durable(self.encode(to, message), after) {
             self.send(outbound);
-        } else if self.gate.held() > held_before {
+        } else if self.gate.held_count() > held_count_before {
             self.stats.held += 1;
         }
     }
@@ -43,7 +44,7 @@ impl Context {
 
     pub(in crate::node) fn send(&mut self, outbound: OutboundMessage) {
         self.stats.sent += 1;
-        let to = self.route_to(outbound.to);
+        let to = self.resolve_ambiguous_peer(outbound.to);
         self.outputs.push_back(Output::Send { to, message: outbound.message });
     }
 
@@ -53,13 +54,12 @@ impl Context {
 
     /// Sends a member the address of another node, whether that is the leader or not.
     pub(in crate::node) fn send_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
-        self.send_to(
-            to,
-            PeerMessage::Notice { to, token: None, notice: Notice::Ask { leader: node, address } },
-        );
+        // `Notice::Ask` is a redirect. Its field `leader` may also name a member that has moved.
+        let notice = Notice::Ask { leader: node, address };
+        self.send_to(to, PeerMessage::Notice { to, token: None, notice });
     }
 
-    /// Notifies a removed node, as soon as this one knows durably that the removal is committed.
+    /// Notifies a removed node, as soon as this node knows durably that the removal is committed.
     ///
     /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
     /// would need its vote to elect a leader, and never have one again.
@@ -75,12 +75,12 @@ impl Context {
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_disk_stalled(&self) -> bool {
-        self.write_time().is_some_and(|time| time > self.election_timeout() * STALL_FACTOR)
+        self.write_time().is_some_and(|duration| duration > self.election_timeout() * STALL_FACTOR)
     }
 
     /// Returns the time for which the write in flight has been on its way.
     pub(in crate::node) fn write_time(&self) -> Option<Duration> {
-        self.gate.write_started_at.map(|began| self.now.saturating_since(began))
+        self.gate.write_started_at.map(|started_at| self.now.saturating_since(started_at))
     }
 
     /// Checks that a message that depends on no write leaves at once.
@@ -118,20 +118,22 @@ impl Context {
 
     /// Returns the reply to a change of the metadata that the leader refuses without an entry.
     ///
-    /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to ask again.
+    /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to retry.
     /// `is_ahead` says whether the change names a later version than the metadata has.
     pub(in crate::node) fn reject_metadata_change(&mut self, refusal: Refusal, is_ahead: bool) -> Reply {
         if is_ahead && self.applied < self.last_index() {
             return self.reject(Rejection::Busy);
         }
         let term = self.soft_state().map(|soft_state| soft_state.term).unwrap_or_default();
-        let at = Position { index: self.applied, term };
-        Reply::Ordered { at, answer: Box::new(Err(refusal)) }
+        let position = Position { index: self.applied, term };
+        // `Ordered` is the reply to every metadata command, whether it was applied or refused.
+        Reply::Ordered { at: position, answer: Box::new(Err(refusal)) }
     }
 
     /// Returns whether an entry that is not applied yet may create this topic. The ID of a topic is the index of that entry.
     pub(in crate::node) fn may_create(&self, topic: TopicId) -> bool {
-        (self.applied.value() + 1..=self.last_index().value()).contains(&topic.value())
+        let unapplied_indexes = self.applied.value() + 1..=self.last_index().value();
+        unapplied_indexes.contains(&topic.value())
     }
 
     pub(in crate::node) fn unknown_outcome(&mut self) -> Reply {
@@ -141,8 +143,8 @@ impl Context {
 
     /// Returns whether a state of this length is too large to be joined, decoded or freed in a step.
     pub(in crate::node) fn is_large(&self, length: impl TryInto<u64>) -> bool {
-        length.try_into().unwrap_or(u64::MAX)
-            > self.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_STEP)
+        let step_bytes_max = self.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_STEP);
+        length.try_into().unwrap_or(u64::MAX) > step_bytes_max
     }
 
     /// Drops something of about this length: at once, or in a job if it is large.

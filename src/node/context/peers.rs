@@ -16,8 +16,9 @@ impl Context {
         self.cluster_state.directory().find(node)
     }
 
-    /// Returns the entry that this node should have there.
+    /// Returns the entry that this node should have in the directory.
     pub(in crate::node) fn own_member_record(&self) -> Listing {
+        // Only a node that joins identifies its disk with a token. All others have the default.
         let token = match self.formation.standing() {
             FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
             FormationState::Fresh
@@ -27,15 +28,19 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let listed = self.member_record(self.config.id);
-        let votes = listed.map_or(self.config.votes, |listed| listed.votes);
+        let current_record = self.member_record(self.config.id);
+        let votes = current_record.map_or(self.config.votes, |record| record.votes);
         Listing { address: self.config.address.clone(), token, votes }
     }
 
-    /// Returns the rejection that names the leader, unless this node has lost it: then it has probably stopped, and callers
-    /// would wait for it in vain.
+    /// Returns the rejection that redirects a caller to the leader.
+    ///
+    /// It names no leader whose connection has broken: that node has probably stopped, and callers would wait for it in vain.
     pub(in crate::node) fn not_leader(&self) -> Rejection {
-        let leader = self.leader().filter(|leader| !self.links.has_lost(*leader));
+        let leader = match self.leader() {
+            Some(leader) if !self.links.has_lost(leader) => Some(leader),
+            Some(_) | None => None,
+        };
         let address = leader.and_then(|leader| self.address_of(leader));
         Rejection::NotLeader { leader, address }
     }
@@ -44,34 +49,38 @@ impl Context {
         if node == self.config.id {
             return Some(self.config.address.clone());
         }
-        let listed = self.member_record(node).map(|listing| listing.address.clone());
-        listed.or_else(|| self.links.address_of(node).cloned())
+        match self.member_record(node) {
+            Some(record) => Some(record.address.clone()),
+            None => self.links.address_of(node).cloned(),
+        }
     }
 
     /// Returns the address at which nodes reach a member, as the member itself reports it.
     pub(in crate::node) fn gossiped_address(&self, node: NodeId) -> Option<PeerName> {
-        Description::decode(self.swim.as_ref()?.metadata(node)).map(|description| description.address)
+        let swim = self.swim.as_ref()?;
+        let description = Description::decode(swim.metadata(node))?;
+        Some(description.address)
     }
 
-    /// Selects the link to a node if several lead to its ID. The driver might select one to a node of another cluster.
+    /// Selects an address if nodes with this ID are connected at several. The driver might select a node of another cluster.
     #[inline]
-    pub(super) fn route_to(&self, to: Peer) -> Peer {
+    pub(super) fn resolve_ambiguous_peer(&self, to: Peer) -> Peer {
         match to {
             Peer::Node(node) if self.links.is_ambiguous(node) => {
-                self.best_link(node).map_or(to, Peer::Address)
+                self.best_address(node).map_or(to, Peer::Address)
             }
             Peer::Node(_) | Peer::Address(_) => to,
         }
     }
 
-    fn best_link(&self, node: NodeId) -> Option<PeerName> {
-        let listed = self.member_record(node).map(|listing| &listing.address);
-        // Lower is better: a link to this cluster, then the listed address, then one that is no mere hint.
-        let rank = |name: &&PeerName| {
-            let is_foreign = self.links.is_foreign(name);
-            let is_unlisted = Some(*name) != listed;
-            let is_hint = self.config.peers.contains(*name);
-            (is_foreign, is_unlisted, is_hint)
+    fn best_address(&self, node: NodeId) -> Option<PeerName> {
+        let directory_address = self.member_record(node).map(|record| &record.address);
+        // The lowest rank wins: prefer this cluster, then the address in the directory, then an address that is not a seed.
+        let rank = |address: &&PeerName| {
+            let is_other_cluster = self.links.is_foreign(address);
+            let is_not_in_directory = Some(*address) != directory_address;
+            let is_seed = self.config.peers.contains(*address);
+            (is_other_cluster, is_not_in_directory, is_seed)
         };
         self.links.leading_to(node).min_by_key(rank).cloned()
     }
@@ -79,32 +88,38 @@ impl Context {
     /// Returns the state of the links, except those to former members that do not answer.
     pub(in crate::node) fn peer_status(&self) -> Vec<PeerStatus> {
         let mut peers = self.links.status();
-        if self.cluster_state.loss().is_some() {
-            let needed = self.needed_links();
-            peers.retain(|peer| needed.contains(&peer.name) || self.links.node_at(&peer.name).is_some());
+        let was_recovered = self.cluster_state.loss().is_some();
+        if was_recovered {
+            let needed_addresses = self.needed_addresses();
+            peers.retain(|peer| {
+                needed_addresses.contains(&peer.name) || self.links.node_at(&peer.name).is_some()
+            });
         }
         peers
     }
 
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
-        self.links.set_misdirected(self.misdirected_links(), self.now);
-        self.links.set_hints_needed(!self.reaches_all_members(), self.now);
-        let mut addresses = self.needed_links();
-        if let Some(loss) = self.cluster_state.loss() {
-            let former = loss.addresses_to_dial(self.config.id, self.cluster_state.time());
-            addresses.extend(former.filter(|address| **address != self.config.address).cloned());
+        self.links.set_misdirected(self.misdirected_addresses(), self.now);
+        self.links.set_hints_needed(!self.is_connected_to_all_members(), self.now);
+        let mut addresses = self.needed_addresses();
+        if let Some(recovery) = self.cluster_state.loss() {
+            let former_member_addresses =
+                recovery.addresses_to_dial(self.config.id, self.cluster_state.time());
+            addresses
+                .extend(former_member_addresses.filter(|address| **address != self.config.address).cloned());
         }
         self.links.update(addresses, &mut self.outputs);
     }
 
     /// Returns the addresses that this node dials for other reasons than to find former members.
-    pub(in crate::node) fn needed_links(&self) -> BTreeSet<PeerName> {
+    pub(in crate::node) fn needed_addresses(&self) -> BTreeSet<PeerName> {
         let mut addresses: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
         addresses.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
-        if self.links.dials_hints() && !self.has_peers_of_original() {
+        if self.links.dials_hints() && !self.has_restored_independent_cluster() {
             addresses.extend(self.config.peers.iter().cloned());
         }
+        // A node dials itself only to verify that its advertised address leads to it.
         if self.formation.proves_address() {
             addresses.insert(self.config.address.clone());
         } else {
@@ -113,13 +128,13 @@ impl Context {
         addresses
     }
 
-    /// Checks whether this node has begun an independent cluster, so that its configured peers are those of the original one.
-    fn has_peers_of_original(&self) -> bool {
-        self.cluster_state.descent().is_some_and(|descent| descent.origin == Origin::Restore)
-            && self
-                .cluster_state
-                .loss()
-                .is_some_and(|loss| loss.survivor == self.config.id && loss.former.is_empty())
+    /// Returns whether this node has restored a backup as an independent cluster. Its seeds then belong to the original cluster.
+    fn has_restored_independent_cluster(&self) -> bool {
+        let is_restored =
+            self.cluster_state.descent().is_some_and(|lineage| lineage.origin == Origin::Restore);
+        let Some(recovery) = self.cluster_state.loss() else { return false };
+        let is_independent = recovery.former.is_empty();
+        is_restored && is_independent && recovery.survivor == self.config.id
     }
 
     pub(in crate::node) fn other_members(&self) -> impl Iterator<Item = NodeId> {
@@ -129,60 +144,82 @@ impl Context {
 
     /// Returns the address of a member in the directory, and the one that it gossips.
     fn addresses_of_member(&self, node: NodeId) -> impl Iterator<Item = PeerName> {
-        self.member_record(node)
-            .map(|listing| listing.address.clone())
-            .into_iter()
-            .chain(self.gossiped_address(node))
+        let directory_address = self.member_record(node).map(|record| record.address.clone());
+        directory_address.into_iter().chain(self.gossiped_address(node))
     }
 
     /// Checks that this node has fellow members, and is connected to each of them at an address of that member.
-    fn reaches_all_members(&self) -> bool {
-        let is_reached =
+    fn is_connected_to_all_members(&self) -> bool {
+        let is_connected =
             |node| self.addresses_of_member(node).any(|address| self.links.reaches(&address, node));
-        self.is_member(self.config.id)
-            && self.other_members().next().is_some()
-            && self.other_members().all(is_reached)
+        let has_other_members = self.other_members().next().is_some();
+        self.is_member(self.config.id) && has_other_members && self.other_members().all(is_connected)
     }
 
     /// Returns the addresses of unreached members and temporary peers at which a node answers that is not listed there.
-    fn misdirected_links(&self) -> BTreeSet<PeerName> {
-        let misdirected = self.other_members().filter_map(|member| {
-            let address = &self.member_record(member)?.address;
-            if self.links.reaches(address, member) {
-                return None;
-            }
-            let answering = self.links.node_at(address)?;
-            let is_replacing =
-                self.cluster_state.enrollment().predecessors(answering).any(|former| former == member);
-            let is_elsewhere =
-                self.member_record(answering).is_none_or(|listing| listing.address != *address);
-            let is_unexpected = is_elsewhere || self.was_removed(answering);
-            let is_wrong = self.links.is_foreign(address) || (is_unexpected && !is_replacing);
-            // A temporary peer may be a node of another cluster with the member's ID.
-            let temporary = self.links.temporary_address(member);
-            let is_reached = self.links.reaching(member).any(|name| Some(name) != temporary);
-            (is_wrong && !is_reached).then(|| address.clone())
-        });
-        let temporary = self.links.temporary().filter_map(|peer| self.misdirected_temporary_link(peer));
-        misdirected.chain(temporary).collect()
+    fn misdirected_addresses(&self) -> BTreeSet<PeerName> {
+        let member_addresses =
+            self.other_members().filter_map(|member| self.misdirected_member_address(member));
+        let temporary_addresses =
+            self.links.temporary().filter_map(|peer| self.misdirected_temporary_address(peer));
+        member_addresses.chain(temporary_addresses).collect()
     }
 
-    fn misdirected_temporary_link(&self, peer: NodeId) -> Option<PeerName> {
+    /// Returns the address of a member if a wrong node answers there, and the member is not connected elsewhere.
+    fn misdirected_member_address(&self, member: NodeId) -> Option<PeerName> {
+        let address = &self.member_record(member)?.address;
+        if self.links.reaches(address, member) {
+            return None;
+        }
+        let answering_node = self.links.node_at(address)?;
+        if self.may_answer_for(answering_node, member, address) {
+            return None;
+        }
+        // A temporary peer may be a node of another cluster with the member's ID.
+        let temporary_address = self.links.temporary_address(member);
+        let is_connected_elsewhere =
+            self.links.reaching(member).any(|connected_address| Some(connected_address) != temporary_address);
+        if is_connected_elsewhere { None } else { Some(address.clone()) }
+    }
+
+    /// Returns whether it is right that another node answers at the address of a member: it replaces the member, or owns the address.
+    fn may_answer_for(&self, answering_node: NodeId, member: NodeId, address: &PeerName) -> bool {
+        if self.links.is_foreign(address) {
+            return false;
+        }
+        let mut replaced_members = self.cluster_state.enrollment().predecessors(answering_node);
+        if replaced_members.any(|replaced_member| replaced_member == member) {
+            return true;
+        }
+        self.is_listed_at(answering_node, address) && !self.was_removed(answering_node)
+    }
+
+    /// Returns whether the directory has this address for a node.
+    fn is_listed_at(&self, node: NodeId, address: &PeerName) -> bool {
+        self.member_record(node).is_some_and(|record| record.address == *address)
+    }
+
+    /// Returns the address of a temporary peer if a wrong node answers there, and the peer is not connected elsewhere.
+    fn misdirected_temporary_address(&self, peer: NodeId) -> Option<PeerName> {
         let address = self.links.temporary_address(peer)?;
-        let answering = self.links.node_at(address)?;
+        let answering_node = self.links.node_at(address)?;
         // A configured address may be an alias of the host on which another node has replaced the peer.
         if self.was_removed(peer) && self.config.peers.contains(address) {
             return None;
         }
-        let is_expected = self.links.temporary_address(answering) == Some(address)
-            || self.member_record(answering).is_some_and(|listing| listing.address == *address);
-        let is_wrong = !is_expected || self.was_removed(answering);
-        (is_wrong && self.links.leading_to(peer).next().is_none()).then(|| address.clone())
+        let owns_address = self.links.temporary_address(answering_node) == Some(address)
+            || self.is_listed_at(answering_node, address);
+        if owns_address && !self.was_removed(answering_node) {
+            return None;
+        }
+        let is_connected_elsewhere = self.links.leading_to(peer).next().is_some();
+        if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 
     /// Dials a node that has sent its address, unless it is connected already or there are too many.
     pub(in crate::node) fn add_temporary_peer(&mut self, node: NodeId, address: &PeerName) {
-        if self.links.add_temporary_peer(node, address, self.now) {
+        let was_added = self.links.add_temporary_peer(node, address, self.now);
+        if was_added {
             self.update_links();
         }
     }
@@ -203,9 +240,9 @@ mod tests {
         let mut cluster = Cluster::form((0..3).map(|_| KeyValue::default()).collect());
         cluster.pass(Duration::from_secs(10));
         let mut cx = cluster.stop(1).core.cx;
-        assert!(cx.misdirected_links().is_empty());
+        assert!(cx.misdirected_addresses().is_empty());
         assert!(cx.links.set_state(&name(2), LinkState::Up { node: id(9) }));
-        assert!(cx.misdirected_links().contains(&name(2)));
+        assert!(cx.misdirected_addresses().contains(&name(2)));
     }
 
     #[test]
@@ -229,7 +266,7 @@ mod tests {
             cx.links.keep_as_temporary_peer(id(peer), name(address), cx.now);
             cx.update_links();
             assert!(cx.links.set_state(&name(address), LinkState::Up { node: id(answering) }));
-            assert_eq!(cx.misdirected_links().contains(&name(address)), is_misdirected, "{case:?}");
+            assert_eq!(cx.misdirected_addresses().contains(&name(address)), is_misdirected, "{case:?}");
         }
     }
 }

@@ -11,9 +11,9 @@ use crate::node::protocol::fitness::Fitness;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reports {
     pub(super) peers: SortedMap<NodeId, PeerReport>,
-    /// The earliest `throttles_until` of all peers. Each step reads it.
+    /// The earliest `throttling_until` of all peers. Each step reads it.
     first_throttling_expiry: Option<Instant>,
-    /// Commit index at the last review of the leadership. A follower that has it is caught up.
+    /// Commit index at the last review of the leadership. A follower whose log reaches this index is caught up.
     pub(in crate::node) caught_up_at: LogIndex,
 }
 
@@ -23,8 +23,9 @@ pub(super) struct PeerReport {
     pub(super) fitness: Option<FitnessReport>,
     /// Time until which the member's state machine counts as behind, if the member reports no fitness.
     pub(super) behind_until: Option<Instant>,
-    /// Time until which the same message of a voter counts for the throttle. It is earlier, so that commands resume soon.
-    throttles_until: Option<Instant>,
+    /// Time until which the leader throttles commands because this voter is behind. It is earlier than `behind_until`, so that
+    /// commands resume soon.
+    throttling_until: Option<Instant>,
     /// Time until which a member that reports no fitness counts as lacking its state, because it has requested a chunk.
     pub(super) fetching_until: Option<Instant>,
 }
@@ -40,17 +41,17 @@ pub(super) struct FitnessReport {
 impl Reports {
     /// Returns whether a voter has just reported that its state machine is behind.
     pub(in crate::node) fn is_throttling(&self, node: NodeId, now: Instant) -> bool {
-        let until = self.peers.get(&node).and_then(|report| report.throttles_until);
+        let until = self.peers.get(&node).and_then(|report| report.throttling_until);
         until.is_some_and(|until| now < until)
     }
 
-    /// Returns the time at which the next such report expires, if there is one.
+    /// Returns the time at which the next voter stops throttling commands, if any throttles them.
     pub(in crate::node) fn next_throttling_expiry(&self) -> Option<Instant> {
         self.first_throttling_expiry
     }
 
-    pub(super) fn throttle(&mut self, node: NodeId, until: Instant) {
-        self.peers.entry(node).or_default().throttles_until = Some(until);
+    pub(super) fn start_throttling(&mut self, node: NodeId, until: Instant) {
+        self.peers.entry(node).or_default().throttling_until = Some(until);
         self.update_throttling_expiry();
     }
 
@@ -59,13 +60,13 @@ impl Reports {
             return;
         }
         for report in self.peers.values_mut() {
-            report.throttles_until.take_if(|until| *until <= now);
+            report.throttling_until.take_if(|until| *until <= now);
         }
         self.update_throttling_expiry();
     }
 
     fn update_throttling_expiry(&mut self) {
-        self.first_throttling_expiry = self.peers.values().filter_map(|report| report.throttles_until).min();
+        self.first_throttling_expiry = self.peers.values().filter_map(|report| report.throttling_until).min();
     }
 
     /// Forgets the expired reports that determine the fitness of a member.
@@ -83,7 +84,7 @@ impl PeerReport {
     fn is_empty(&self) -> bool {
         matches!(
             self,
-            PeerReport { fitness: None, behind_until: None, throttles_until: None, fetching_until: None }
+            PeerReport { fitness: None, behind_until: None, throttling_until: None, fetching_until: None }
         )
     }
 }

@@ -23,55 +23,58 @@ pub(in crate::node) enum Work {
 
 /// Work that owns what it needs, and so can run only once.
 pub(in crate::node) struct OneShotWork {
-    run: Mutex<Option<Run>>,
+    run: Mutex<Option<WorkFn>>,
     /// The result if it cannot run.
-    failed: JobResult,
+    failure_result: JobResult,
 }
 
-/// A function that returns the result. It may end early if its argument returns `false`.
-type Run = Box<dyn FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send>;
+/// The function that does the work. It may end early if the callback that it is given returns `false`.
+type WorkFn = Box<dyn FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send>;
 
 impl Work {
     pub(in crate::node) fn with_state_machine(
-        failed: JobResult,
+        failure_result: JobResult,
         run: impl FnOnce(&mut dyn FnMut() -> bool) -> JobResult + Send + 'static,
     ) -> Work {
-        Work::StateMachine(OneShotWork::new(failed, Box::new(run)))
+        Work::StateMachine(OneShotWork::new(failure_result, Box::new(run)))
     }
 
     pub(in crate::node) fn on_copy(
-        failed: JobResult,
+        failure_result: JobResult,
         run: impl FnOnce() -> JobResult + Send + 'static,
     ) -> Work {
-        Work::OnCopy(OneShotWork::new(failed, Box::new(|_| run())))
+        Work::OnCopy(OneShotWork::new(failure_result, Box::new(|_| run())))
     }
 
-    pub(in crate::node) fn run(self, continues: &mut dyn FnMut() -> bool) -> JobResult {
+    pub(in crate::node) fn run(self, should_continue: &mut dyn FnMut() -> bool) -> JobResult {
         match self {
             Work::Plan(job, search) => JobResult::RepairsFound { job, repairs: search.run() },
             Work::Metadata(job, metadata) => {
                 JobResult::MetadataEncoded { job, metadata: Some(write_metadata(*metadata)) }
             }
-            Work::StateMachine(once) | Work::OnCopy(once) => {
-                let run = lock(&once.run).take();
-                run.map_or_else(|| once.failed.clone(), |run| run(continues))
+            Work::StateMachine(work) | Work::OnCopy(work) => {
+                let run = lock(&work.run).take();
+                match run {
+                    Some(run) => run(should_continue),
+                    None => work.failure_result.clone(),
+                }
             }
         }
     }
 
     /// Returns the result if the work cannot run.
-    pub(in crate::node) fn failed(&self) -> JobResult {
+    pub(in crate::node) fn failure_result(&self) -> JobResult {
         match self {
             Work::Plan(job, _) => JobResult::RepairsFound { job: *job, repairs: Repairs::default() },
             Work::Metadata(job, _) => JobResult::MetadataEncoded { job: *job, metadata: None },
-            Work::StateMachine(once) | Work::OnCopy(once) => once.failed.clone(),
+            Work::StateMachine(work) | Work::OnCopy(work) => work.failure_result.clone(),
         }
     }
 }
 
 impl OneShotWork {
-    fn new(failed: JobResult, run: Run) -> Arc<OneShotWork> {
-        Arc::new(OneShotWork { run: Mutex::new(Some(run)), failed })
+    fn new(failure_result: JobResult, run: WorkFn) -> Arc<OneShotWork> {
+        Arc::new(OneShotWork { run: Mutex::new(Some(run)), failure_result })
     }
 }
 

@@ -95,20 +95,32 @@ struct Dependents {
     marks: Marks,
 }
 
+/// A message that waits for a batch to become durable.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct HeldMessage {
+    batch: WriteId,
+    outbound: OutboundMessage,
+}
+
+/// ID of the batch that holds the boot number.
+const FIRST_BATCH: WriteId = WriteId::new(1);
+
 /// Collects writes, and holds back the messages that depend on them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Gate {
-    open: WriteBatch,
+    /// The batch that collects new writes.
+    open_batch: WriteBatch,
     /// Everything that waits for the open batch.
     open_dependents: Dependents,
     /// Whether the open batch must be written.
     must_write: bool,
+    /// Everything that waits for the batch that the driver is writing.
     in_flight: Option<Dependents>,
     /// ID of the last durable batch.
-    durable: Option<WriteId>,
+    last_durable_batch: Option<WriteId>,
     /// Number of the last durable `Ready`.
-    durable_ready: ReadyNumber,
-    held: VecDeque<(WriteId, OutboundMessage)>,
+    last_durable_ready: ReadyNumber,
+    held: VecDeque<HeldMessage>,
     /// Time at which the write in flight was passed to the driver.
     pub(super) write_started_at: Option<Instant>,
     /// Last entry of the Raft log, including the open batch.
@@ -120,14 +132,13 @@ pub(super) struct Gate {
 impl Gate {
     /// Creates the gate of a process. Its first batch holds the boot number.
     pub(super) fn start(boot: BootId) -> Gate {
-        let first = WriteId::new(1);
         Gate {
-            open: WriteBatch { id: first, boot: Some(boot), ..WriteBatch::default() },
-            open_dependents: Dependents { id: first, ..Dependents::default() },
+            open_batch: WriteBatch { id: FIRST_BATCH, boot: Some(boot), ..WriteBatch::default() },
+            open_dependents: Dependents { id: FIRST_BATCH, ..Dependents::default() },
             must_write: true,
             in_flight: None,
-            durable: None,
-            durable_ready: ReadyNumber::default(),
+            last_durable_batch: None,
+            last_durable_ready: ReadyNumber::default(),
             held: VecDeque::new(),
             write_started_at: None,
             log_end: Position::default(),
@@ -137,62 +148,68 @@ impl Gate {
 
     /// Adds the writes of a `Ready` to the open batch. Returns its number if it counts as durable already.
     pub(super) fn persist(&mut self, persist: Persist) -> Option<ReadyNumber> {
-        let number = persist.number;
+        let ready_number = persist.number;
         if let Some(snapshot) = persist.snapshot {
-            self.open.entries.clear();
-            self.open.compact = None;
+            self.open_batch.entries.clear();
+            self.open_batch.compact = None;
             self.log_end = snapshot.at;
-            self.open.snapshot = Some(snapshot);
+            self.open_batch.snapshot = Some(snapshot);
             self.open_dependents.has_snapshot = true;
         }
-        if let Some(first) = persist.entries.first() {
+        if let Some(first_entry) = persist.entries.first() {
             // New entries replace those from the same index on, in an unwritten batch as in the log itself.
-            self.open.entries.retain(|entry| entry.at.index < first.at.index);
+            self.open_batch.entries.retain(|entry| entry.at.index < first_entry.at.index);
         }
-        self.log_end = persist.entries.last().map_or(self.log_end, |last| last.at);
-        self.open.entries.extend(persist.entries);
-        self.open.hard_state = persist.hard_state.or(self.open.hard_state);
+        if let Some(last_entry) = persist.entries.last() {
+            self.log_end = last_entry.at;
+        }
+        self.open_batch.entries.extend(persist.entries);
+        self.open_batch.hard_state = persist.hard_state.or(self.open_batch.hard_state);
         self.must_write |= persist.must_sync;
         if self.must_write {
-            self.open_dependents.ready = Some(number);
+            self.open_dependents.ready = Some(ready_number);
         } else if let Some(in_flight) = &mut self.in_flight {
-            in_flight.ready = Some(number);
+            in_flight.ready = Some(ready_number);
         } else {
-            self.durable_ready = number;
-            return Some(number);
+            self.last_durable_ready = ready_number;
+            return Some(ready_number);
         }
         None
     }
 
     /// Adds the formation state that a node starts with to its first batch. No message depends on it.
     pub(super) fn begin_with(&mut self, formation_state: formation::FormationState) {
-        self.open.standing = Some(formation_state);
+        self.open_batch.standing = Some(formation_state);
     }
 
     /// Adds the state that a node continues with after a forced recovery to its first batch. No message depends on
     /// it.
-    pub(super) fn begin_after_recovery(&mut self, first: &crate::raft::Recovered) {
-        self.open.snapshot = Some(first.snapshot.clone());
-        self.open.hard_state = Some(first.hard_state);
+    pub(super) fn begin_after_recovery(&mut self, first_state: &crate::raft::Recovered) {
+        self.open_batch.snapshot = Some(first_state.snapshot.clone());
+        self.open_batch.hard_state = Some(first_state.hard_state);
     }
 
     /// Adds a new formation state to the open batch and, when the node becomes a member, its first Raft state.
-    pub(super) fn record(&mut self, formation_state: formation::FormationState, birth: Option<Persist>) {
-        self.open.standing = Some(formation_state);
+    pub(super) fn add_formation_state(
+        &mut self,
+        formation_state: formation::FormationState,
+        first_raft_state: Option<Persist>,
+    ) {
+        self.open_batch.standing = Some(formation_state);
         self.open_dependents.has_formation_state = true;
         self.must_write = true;
-        if let Some(birth) = birth {
-            self.open.snapshot = birth.snapshot;
+        if let Some(first_raft_state) = first_raft_state {
+            self.open_batch.snapshot = first_raft_state.snapshot;
             self.open_dependents.has_snapshot = true;
-            self.open.hard_state = birth.hard_state;
+            self.open_batch.hard_state = first_raft_state.hard_state;
         }
     }
 
     /// Adds a saved snapshot of this node to the open batch. It replaces the entries up to its index, all of which
     /// are durable.
     pub(super) fn compact(&mut self, snapshot: Snapshot) {
-        self.open.entries.retain(|entry| entry.at.index > snapshot.at.index);
-        self.open.compact = Some(snapshot);
+        self.open_batch.entries.retain(|entry| entry.at.index > snapshot.at.index);
+        self.open_batch.compact = Some(snapshot);
         self.open_dependents.has_snapshot = true;
         self.must_write = true;
     }
@@ -200,24 +217,25 @@ impl Gate {
     /// Ends the log with a mark. The open batch is the last one of this process.
     pub(super) fn append_final_mark(&mut self, mark: Bytes) {
         let at = Position { index: self.log_end.index.next(), ..self.log_end };
-        self.open.entries.push(Entry::of_command(at, mark));
-        self.final_batch = Some(self.open.id);
+        self.open_batch.entries.push(Entry::of_command(at, mark));
+        self.final_batch = Some(self.open_batch.id);
         self.must_write = true;
     }
 
-    /// Checks whether that batch is still on its way to the disk.
+    /// Checks whether the final batch is still on its way to the disk.
     pub(super) fn awaits_final_batch(&self) -> bool {
-        self.final_batch.is_some_and(|last| self.durable < Some(last))
+        let Some(final_batch) = self.final_batch else { return false };
+        self.last_durable_batch.is_none_or(|durable_batch| durable_batch < final_batch)
     }
 
-    /// Stops waiting for it, because the disk has failed.
+    /// Stops waiting for the final batch, because the disk has failed.
     pub(super) fn abandon_final_batch(&mut self) {
         self.final_batch = None;
     }
 
     /// Adds a change of a partition's log to the open batch.
     pub(super) fn change_log(&mut self, change: Change) {
-        self.open.logs.push(change);
+        self.open_batch.logs.push(change);
         self.must_write = true;
     }
 
@@ -234,18 +252,13 @@ impl Gate {
         outbound: OutboundMessage,
         after: Option<ReadyNumber>,
     ) -> Option<OutboundMessage> {
-        let until = match after.filter(|number| *number > self.durable_ready) {
-            Some(number) => Some(self.batch_of(number)),
-            None if self.durable.is_none() => Some(WriteId::new(1)),
-            None => None,
+        let batch = match after {
+            Some(ready_number) if ready_number > self.last_durable_ready => self.batch_of(ready_number),
+            Some(_) | None if self.last_durable_batch.is_none() => FIRST_BATCH,
+            Some(_) | None => return Some(outbound),
         };
-        match until {
-            Some(until) => {
-                self.held.push_back((until, outbound));
-                None
-            }
-            None => Some(outbound),
-        }
+        self.held.push_back(HeldMessage { batch, outbound });
+        None
     }
 
     /// Returns a message that may leave at once, or holds it until the last hard state is durable.
@@ -255,37 +268,37 @@ impl Gate {
         &mut self,
         outbound: OutboundMessage,
     ) -> Option<OutboundMessage> {
-        let until = if self.open.hard_state.is_some() {
+        let batch = if self.open_batch.hard_state.is_some() {
             self.must_write = true;
-            self.open.id
+            self.open_batch.id
         } else if let Some(in_flight) = &self.in_flight {
             in_flight.id
         } else {
             return self.send_when_durable(outbound, None);
         };
-        self.held.push_back((until, outbound));
+        self.held.push_back(HeldMessage { batch, outbound });
         None
     }
 
     /// Completes the open batch just before it is taken.
     ///
     /// Adds the commit offsets of partition logs, and the marks that the replicas get back when the batch is durable.
-    pub(super) fn close_logs(&mut self, committed: Vec<Change>, marks: Marks) {
-        self.open.logs.extend(committed);
+    pub(super) fn add_commit_offsets(&mut self, commit_offsets: Vec<Change>, marks: Marks) {
+        self.open_batch.logs.extend(commit_offsets);
         self.open_dependents.marks = marks;
     }
 
     /// Takes the open batch if it must be written and nothing is in flight.
-    pub(super) fn flush(&mut self) -> Option<WriteBatch> {
+    pub(super) fn take_due_batch(&mut self) -> Option<WriteBatch> {
         if !self.is_due() {
             return None;
         }
-        let id = self.open.id.next();
-        let next = WriteBatch { id, ..WriteBatch::default() };
+        let id = self.open_batch.id.next();
+        let next_batch = WriteBatch { id, ..WriteBatch::default() };
         let next_dependents = Dependents { id, ..Dependents::default() };
         self.in_flight = Some(core::mem::replace(&mut self.open_dependents, next_dependents));
         self.must_write = false;
-        Some(core::mem::replace(&mut self.open, next))
+        Some(core::mem::replace(&mut self.open_batch, next_batch))
     }
 
     /// Records that the batch in flight is durable, and releases everything that waited for it.
@@ -293,32 +306,37 @@ impl Gate {
     /// # Panics
     ///
     /// If `id` is not the batch in flight: the driver has confirmed a batch that it was not asked to write.
-    pub(super) fn written(&mut self, id: WriteId) -> Released {
-        let done = self.in_flight.take().expect("a batch is in flight when one is confirmed");
-        assert_eq!(done.id, id, "batches become durable in order");
-        self.durable = Some(id);
-        self.durable_ready = done.ready.unwrap_or(self.durable_ready).max(self.durable_ready);
-        let released_count = self.held.iter().take_while(|(until, _)| *until <= id).count();
-        let outbound_messages =
-            without_superseded(self.held.drain(..released_count).map(|(_, outbound)| outbound));
-        let Dependents { ready, has_formation_state, has_snapshot, marks, .. } = done;
+    pub(super) fn confirm_written(&mut self, id: WriteId) -> Released {
+        let dependents = self.in_flight.take().expect("a batch is in flight when one is confirmed");
+        assert_eq!(dependents.id, id, "batches become durable in order");
+        self.last_durable_batch = Some(id);
+        if let Some(ready_number) = dependents.ready {
+            self.last_durable_ready = self.last_durable_ready.max(ready_number);
+        }
+        let released_count = self.held.iter().take_while(|message| message.batch <= id).count();
+        let released_messages = self.held.drain(..released_count).map(|message| message.outbound);
+        let outbound_messages = without_superseded(released_messages);
+        let Dependents { ready, has_formation_state, has_snapshot, marks, .. } = dependents;
         Released { ready, has_formation_state, has_snapshot, outbound_messages, marks }
     }
 
     /// Checks whether the boot number is durable, so that messages may leave.
     pub(super) fn is_open(&self) -> bool {
-        self.durable.is_some()
+        self.last_durable_batch.is_some()
     }
 
     /// Returns the number of messages that are held back.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn held_count(&self) -> usize {
         self.held.len()
     }
 
-    fn batch_of(&self, number: ReadyNumber) -> WriteId {
+    /// Returns the batch that contains a `Ready` which is not durable yet.
+    fn batch_of(&self, ready_number: ReadyNumber) -> WriteId {
         match &self.in_flight {
-            Some(in_flight) if in_flight.ready.is_some_and(|last| number <= last) => in_flight.id,
-            Some(_) | None => self.open.id,
+            Some(in_flight) if in_flight.ready.is_some_and(|last_ready| ready_number <= last_ready) => {
+                in_flight.id
+            }
+            Some(_) | None => self.open_batch.id,
         }
     }
 }
@@ -328,22 +346,26 @@ impl Gate {
 /// A follower receives several appends while its disk writes. The leader needs only the last acknowledgement, and would
 /// otherwise handle each of them in a step of its own.
 fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>) -> Vec<OutboundMessage> {
-    let mut last = None;
-    let mut kept: Vec<OutboundMessage> = Vec::new();
+    // The recipient and term of the next acknowledgement that is kept, and the index that it acknowledges.
+    let mut next_acknowledgement = None;
+    let mut kept_messages: Vec<OutboundMessage> = Vec::new();
     for outbound in messages.rev() {
         if let Message::Raft(message) = &outbound.message
             && let Body::AppendAccepted { index, .. } = message.body
         {
-            let group = (message.to, message.term);
-            if last.is_some_and(|(later, covered)| later == group && index <= covered) {
+            let recipient_and_term = (message.to, message.term);
+            if let Some((next_recipient_and_term, next_index)) = next_acknowledgement
+                && next_recipient_and_term == recipient_and_term
+                && index <= next_index
+            {
                 continue;
             }
-            last = Some((group, index));
+            next_acknowledgement = Some((recipient_and_term, index));
         }
-        kept.push(outbound);
+        kept_messages.push(outbound);
     }
-    kept.reverse();
-    kept
+    kept_messages.reverse();
+    kept_messages
 }
 
 /// Builds the first durable Raft state of a new cluster. All initial members share it.
@@ -353,9 +375,9 @@ pub(super) fn first_state_of_new_cluster(snapshot: Snapshot) -> Persist {
 }
 
 /// Builds the first durable Raft state of a node that joins an existing cluster.
-pub(super) fn first_state_of_joiner(first: &crate::raft::Recovered) -> Persist {
-    let snapshot = Some(first.snapshot.clone());
-    let hard_state = Some(first.hard_state);
+pub(super) fn first_state_of_joiner(first_state: &crate::raft::Recovered) -> Persist {
+    let snapshot = Some(first_state.snapshot.clone());
+    let hard_state = Some(first_state.hard_state);
     Persist { snapshot, hard_state, must_sync: true, ..Persist::default() }
 }
 

@@ -33,8 +33,8 @@ const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a full disk is checked for free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum duration of a graceful shutdown.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time by which it is extended while callers wait for committed commands.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time by which a graceful shutdown is extended while callers wait for committed commands.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What the driver has been asked to do, beside the outputs of the node itself.
@@ -42,15 +42,15 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Duties {
     phase: Phase,
     /// Configured peers for which there was no `Dial` yet.
-    undialed: Vec<PeerName>,
+    undialed_peers: Vec<PeerName>,
     /// Revision of the last policy that was returned.
-    policy: Option<u64>,
+    reported_policy_revision: Option<u64>,
     is_lineage_reported: bool,
     next_wall_clock_read_at: Instant,
     next_space_check_at: Instant,
     maintenance: MaintenanceSchedule,
-    /// Number of tasks so far, apart from reads.
-    changes: u64,
+    /// Number of store tasks so far, apart from reads.
+    issued_changes: u64,
     /// Whether the store has detached a saver, so that saving a snapshot is a job.
     has_saver: bool,
     watchdog: Watchdog,
@@ -62,9 +62,13 @@ pub(super) struct Duties {
 /// The kind of output that comes next in a drain.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    Readings,
+    /// The first dials, the lineage, and the periodic requests for the wall clock, the free space and maintenance.
+    Preamble,
+    /// The outputs of the node itself.
     Outputs,
+    /// The policy, background jobs and upkeep, followed by `Settled`.
     Work,
+    /// The state machine's job, violated duties and `Stop`.
     End,
     Drained,
 }
@@ -72,14 +76,15 @@ enum Phase {
 impl Duties {
     pub(super) fn new(node: &Core<'_>) -> Duties {
         Duties {
-            phase: Phase::Readings,
-            undialed: node.cx.config.peers.iter().rev().cloned().collect(),
-            policy: None,
+            phase: Phase::Preamble,
+            // Reversed, because the peers are popped from the end.
+            undialed_peers: node.cx.config.peers.iter().rev().cloned().collect(),
+            reported_policy_revision: None,
             is_lineage_reported: false,
             next_wall_clock_read_at: node.cx.now,
             next_space_check_at: node.cx.now,
             maintenance: MaintenanceSchedule::default(),
-            changes: 0,
+            issued_changes: 0,
             has_saver: false,
             watchdog: Watchdog::new(node.cx.config.id, node.cx.config.peers.clone()),
             shutdown_started_at: None,
@@ -89,8 +94,8 @@ impl Duties {
 
     pub(super) fn handle(&mut self, node: &mut Core<'_>, now: Instant, input: NodeInput) {
         if let Some(receipt) = input.receipt {
-            let is_own = self.accept(now, &receipt);
-            if !is_own {
+            let is_for_this_node = self.accept(now, &receipt);
+            if !is_for_this_node {
                 return;
             }
         }
@@ -99,7 +104,7 @@ impl Duties {
             Content::Input(input) => compat::input::decode(input, node.cx.config.id),
             Content::None => return,
         };
-        self.phase = Phase::Readings;
+        self.phase = Phase::Preamble;
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
             self.watchdog.record_request(*id);
         } else if let Incoming::Local(input) = &incoming {
@@ -119,12 +124,12 @@ impl Duties {
 
     /// Records the result of a task or a job. Returns whether it is for this node.
     fn accept(&mut self, now: Instant, receipt: &Receipt) -> bool {
-        let is_own = self.watchdog.accept(receipt);
-        if is_own && receipt.kind == WorkKind::Task {
+        let is_for_this_node = self.watchdog.accept(receipt);
+        if is_for_this_node && receipt.kind == WorkKind::Task {
             self.has_saver |= receipt.task_report.has_saver;
             self.maintenance.on_task_ended(now, receipt.task_report.is_tidy);
         }
-        is_own
+        is_for_this_node
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern only the node")]
@@ -138,7 +143,7 @@ impl Duties {
     }
 
     pub(super) fn fire_timers(&mut self, node: &mut Core<'_>, now: Instant) {
-        self.phase = Phase::Readings;
+        self.phase = Phase::Preamble;
         node.fire_timers(now);
     }
 
@@ -146,13 +151,13 @@ impl Duties {
         if node.halted().is_some() {
             return None;
         }
-        let others = [
+        let other_deadlines = [
             node.next_deadline(),
             self.next_space_check_at(node),
             self.maintenance.deadline(),
             self.shutdown_deadline(node),
         ];
-        Some(others.into_iter().flatten().fold(self.next_wall_clock_read_at, Instant::min))
+        Some(other_deadlines.into_iter().flatten().fold(self.next_wall_clock_read_at, Instant::min))
     }
 
     pub(super) fn poll(
@@ -162,9 +167,9 @@ impl Duties {
     ) -> Option<NodeOutput> {
         loop {
             match self.phase {
-                Phase::Readings => {
-                    if let Some(reading) = self.poll_reading(node) {
-                        return Some(reading);
+                Phase::Preamble => {
+                    if let Some(output) = self.poll_preamble(node) {
+                        return Some(output);
                     }
                     self.phase = Phase::Outputs;
                 }
@@ -184,12 +189,13 @@ impl Duties {
                 }
                 Phase::End => {
                     if let Some(work) = node.lend_state_machine() {
-                        return Some(NodeOutput::Job(self.background(node, work)));
+                        return Some(NodeOutput::Job(self.issue_background_job(node, work)));
                     }
-                    if let Some(last) =
-                        self.watchdog.poll().map(NodeOutput::Event).or_else(|| self.poll_stop(node))
-                    {
-                        return Some(last);
+                    if let Some(violation) = self.watchdog.poll() {
+                        return Some(NodeOutput::Event(violation));
+                    }
+                    if let Some(stop) = self.poll_stop(node) {
+                        return Some(stop);
                     }
                     self.phase = Phase::Drained;
                 }
@@ -198,8 +204,8 @@ impl Duties {
         }
     }
 
-    fn poll_reading(&mut self, node: &Core<'_>) -> Option<NodeOutput> {
-        if let Some(peer) = self.undialed.pop() {
+    fn poll_preamble(&mut self, node: &Core<'_>) -> Option<NodeOutput> {
+        if let Some(peer) = self.undialed_peers.pop() {
             return Some(NodeOutput::Dial(peer));
         }
         if node.halted().is_some() {
@@ -217,48 +223,52 @@ impl Duties {
             self.watchdog.on_wall_clock_requested();
             return Some(NodeOutput::ReadWallClock);
         }
-        if self.next_space_check_at(node).is_some_and(|due| due <= now) {
+        if self.next_space_check_at(node).is_some_and(|deadline| deadline <= now) {
             self.next_space_check_at = now + SPACE_CHECK_INTERVAL;
-            return Some(self.store(StoreOperation::CheckRoom));
+            return Some(self.store_output(StoreOperation::CheckRoom));
         }
-        if self.maintenance.deadline().is_some_and(|due| due <= now) {
-            return Some(self.store(StoreOperation::Tidy));
+        if self.maintenance.deadline().is_some_and(|deadline| deadline <= now) {
+            return Some(self.store_output(StoreOperation::Tidy));
         }
         None
     }
 
-    fn store(&mut self, operation: StoreOperation) -> NodeOutput {
-        NodeOutput::Store(self.task(operation))
+    fn store_output(&mut self, operation: StoreOperation) -> NodeOutput {
+        NodeOutput::Store(self.issue_task(operation))
     }
 
-    pub(super) fn task(&mut self, operation: StoreOperation) -> StoreTask {
+    pub(super) fn issue_task(&mut self, operation: StoreOperation) -> StoreTask {
         self.maintenance.on_task_started();
-        let task = StoreTask { operation, after: self.changes, receipt: self.watchdog.issue(WorkKind::Task) };
+        let task = StoreTask {
+            operation,
+            preceding_changes: self.issued_changes,
+            receipt: self.watchdog.issue(WorkKind::Task),
+        };
         if !task.is_read() {
-            self.changes += 1;
+            self.issued_changes += 1;
         }
         task
     }
 
-    fn job(&mut self, work: JobWork) -> NodeJob {
+    fn issue_job(&mut self, work: JobWork) -> NodeJob {
         NodeJob { work, receipt: self.watchdog.issue(WorkKind::Job) }
     }
 
-    pub(super) fn background(&mut self, node: &Core<'_>, work: Work) -> NodeJob {
-        self.job(JobWork::Background(BackgroundJob::new(node.cx.config.id, work)))
+    pub(super) fn issue_background_job(&mut self, node: &Core<'_>, work: Work) -> NodeJob {
+        self.issue_job(JobWork::Background(BackgroundJob::new(node.cx.config.id, work)))
     }
 
     fn translate(&mut self, node: &mut Core<'_>, output: Output) -> NodeOutput {
         match output {
-            Output::Write(batch) => self.store(StoreOperation::Write(batch)),
-            Output::Read { id, read } => self.store(StoreOperation::Read { id, read }),
+            Output::Write(batch) => self.store_output(StoreOperation::Write(batch)),
+            Output::Read { id, read } => self.store_output(StoreOperation::Read { id, read }),
             Output::SaveSnapshot(snapshot) if self.has_saver => {
-                NodeOutput::Job(self.job(JobWork::SaveSnapshot(snapshot)))
+                NodeOutput::Job(self.issue_job(JobWork::SaveSnapshot(snapshot)))
             }
-            Output::SaveSnapshot(snapshot) => self.store(StoreOperation::Save(snapshot)),
+            Output::SaveSnapshot(snapshot) => self.store_output(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
                 let job = node.cx.jobs.waiting.take().expect("one snapshot job waits for each announcement");
-                NodeOutput::Job(self.job(JobWork::BuildSnapshot(job)))
+                NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
                 let sender = node.cx.lineage_for_messages().map(|lineage| (node.cx.config.id, lineage));
@@ -280,14 +290,14 @@ impl Duties {
 
     fn poll_work(&mut self, node: &mut Core<'_>) -> Option<NodeOutput> {
         let revision = node.cx.access.revision;
-        if self.policy != Some(revision) {
-            self.policy = Some(revision);
+        if self.reported_policy_revision != Some(revision) {
+            self.reported_policy_revision = Some(revision);
             return Some(NodeOutput::Policy(node.cx.cluster_state.policy().clone()));
         }
         if let Some(work) = node.take_work() {
-            return Some(NodeOutput::Job(self.background(node, work)));
+            return Some(NodeOutput::Job(self.issue_background_job(node, work)));
         }
-        node.take_upkeep().map(|task| self.store(StoreOperation::Upkeep(task)))
+        node.take_upkeep().map(|task| self.store_output(StoreOperation::Upkeep(task)))
     }
 
     fn poll_stop(&mut self, node: &Core<'_>) -> Option<NodeOutput> {
@@ -298,7 +308,8 @@ impl Duties {
             self.is_halt_reported = true;
             return Some(NodeOutput::Stop(Err(halt.clone())));
         }
-        if node.cx.now < self.shutdown_deadline(node)? && !node.has_left() {
+        let shutdown_deadline = self.shutdown_deadline(node)?;
+        if node.cx.now < shutdown_deadline && !node.has_left() {
             return None;
         }
         self.shutdown_started_at = None;
@@ -311,8 +322,8 @@ impl Duties {
 
     /// Returns the time at which a graceful shutdown ends at the latest, if one has begun.
     fn shutdown_deadline(&self, node: &Core<'_>) -> Option<Instant> {
-        let since = self.shutdown_started_at?;
+        let started_at = self.shutdown_started_at?;
         let extension = if node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
-        Some(since + LEAVE_TIMEOUT + extension)
+        Some(started_at + SHUTDOWN_TIMEOUT + extension)
     }
 }

@@ -34,7 +34,7 @@ impl NodeInput {
     /// Reports a message from a peer. The node trusts `from`, so the driver must authenticate it.
     #[must_use]
     pub fn message(from: NodeId, message: OpaqueMessage) -> NodeInput {
-        NodeInput::of(message.0.into_incoming(from))
+        NodeInput::authenticated(message.0.into_incoming(from))
     }
 
     /// Reports a request, to which the node responds with one [`NodeOutput::Reply`](crate::node::NodeOutput::Reply).
@@ -46,7 +46,7 @@ impl NodeInput {
     #[must_use]
     pub fn request(id: RequestId, from: impl Into<Sender>, request: OpaqueRequest) -> NodeInput {
         let from = Requester::Named(Arc::new(from.into()));
-        NodeInput::of(Incoming::Request { id, from, request: Request::from(request).into() })
+        NodeInput::authenticated(Incoming::Request { id, from, request: Request::from(request).into() })
     }
 
     /// Reports that the connection of a [`NodeOutput::Dial`](crate::node::NodeOutput::Dial) came up or went down.
@@ -95,7 +95,7 @@ impl NodeInput {
         if let Content::Input(input) = &self.content { Some(input) } else { None }
     }
 
-    fn of(incoming: Incoming) -> NodeInput {
+    fn authenticated(incoming: Incoming) -> NodeInput {
         NodeInput { content: Content::Authenticated(incoming), receipt: None }
     }
 

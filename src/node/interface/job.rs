@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::input::NodeInput;
 use super::receipt::Receipt;
-use super::store_task::saved;
+use super::store_task::input_of_save;
 use crate::application::state_machine::{Frozen, catch_panic};
 use crate::node::{BackgroundJob, Input};
 use crate::raft::Snapshot;
@@ -33,29 +33,31 @@ impl NodeJob {
         self.run_while(|| true)
     }
 
-    /// Runs the job like [`run`](NodeJob::run), but calls `continues` between two commands or queries.
+    /// Runs the job like [`run`](NodeJob::run), but calls `should_continue` between two commands or queries.
     ///
     /// If that returns `false`, the job ends and leaves the rest to the next one. End it after about 10 ms, so that the
     /// first commands of a batch are answered without waiting for the last ones.
     #[must_use]
-    pub fn run_while(self, mut continues: impl FnMut() -> bool) -> NodeInput {
-        self.run_erased(&mut continues)
+    pub fn run_while(self, mut should_continue: impl FnMut() -> bool) -> NodeInput {
+        self.run_erased(&mut should_continue)
     }
 
     /// Encodes the result here, because observers need it as an [`Input`], and a large one would delay the node.
-    fn run_erased(self, continues: &mut dyn FnMut() -> bool) -> NodeInput {
+    fn run_erased(self, should_continue: &mut dyn FnMut() -> bool) -> NodeInput {
         let store = &self.receipt.origin.store;
-        let input = self.receipt.during(|| match self.work {
-            JobWork::BuildSnapshot(frozen) => match catch_panic(|| frozen.write()) {
+        let input = self.receipt.while_running(|| match self.work {
+            JobWork::BuildSnapshot(frozen_copy) => match catch_panic(|| frozen_copy.write()) {
                 Ok(state) => Input::SnapshotBuilt(state),
                 Err(panic) => {
                     Input::SnapshotFailed { reason: format!("a panic while building a snapshot: {panic}") }
                 }
             },
             JobWork::SaveSnapshot(snapshot) => {
-                saved(store.perform(|| Ok(store.save_detached(&snapshot))).flatten())
+                // The inner `Ok` keeps a failed save from counting as a final error of the store.
+                let result = store.perform(|| Ok(store.save_detached(&snapshot)));
+                input_of_save(result.flatten())
             }
-            JobWork::Background(job) => job.run_or_fail(continues),
+            JobWork::Background(job) => job.run_or_fail(should_continue),
         });
         NodeInput::result(self.receipt, Some(input))
     }

@@ -148,12 +148,12 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// The node sends no heartbeat meanwhile, so end the job after a few milliseconds.
     #[must_use]
-    pub fn run_local(&mut self, job: NodeJob, mut continues: impl FnMut() -> bool) -> NodeInput {
+    pub fn run_local(&mut self, job: NodeJob, mut should_continue: impl FnMut() -> bool) -> NodeInput {
         let is_local = job.uses_state_machine() && self.duties.has_issued(&job);
-        if is_local && let Some(result) = self.node.core_mut().run_local(&mut continues) {
+        if is_local && let Some(result) = self.node.core_mut().run_local(&mut should_continue) {
             return NodeInput::result(job.receipt, Some(result));
         }
-        job.run_while(continues)
+        job.run_while(should_continue)
     }
 
     /// Wraps a node that has had no input yet.
@@ -180,7 +180,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it. Until the node
     /// is finished or dropped, it has the [saver](crate::node::Storage::detach_saver) of the store, and with that its lock.
     pub fn finish(mut self) -> StoreTask {
-        self.duties.task(StoreOperation::Finish)
+        self.duties.issue_task(StoreOperation::Finish)
     }
 
     /// Like [`finish`](NodeMachine::finish), but also returns the job that drops the state machine, if the node is offloaded.
@@ -188,7 +188,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Use this on a thread that must not block, because dropping a large state or closing a database takes time.
     pub fn finish_in_background(mut self) -> (StoreTask, Option<NodeJob>) {
         let work = self.node.core_mut().release_state_machine();
-        let job = work.map(|work| self.duties.background(self.node.core(), work));
+        let job = work.map(|work| self.duties.issue_background_job(self.node.core(), work));
         (self.finish(), job)
     }
 
@@ -201,8 +201,8 @@ impl<S: StateMachine> NodeMachine<S> {
             report(RequestTiming::QueryWaits(id));
         }
         if let Some(replicas) = &mut state.replica_host.replicas {
-            for arrived in replicas.drain_arrivals() {
-                report(RequestTiming::BatchAnswered(arrived));
+            for arrived_at in replicas.drain_arrivals() {
+                report(RequestTiming::BatchAnswered(arrived_at));
             }
         }
     }
@@ -244,7 +244,8 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
 
     fn handle_timeout(&mut self, now: Instant) {
         // A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
-        if self.deadline().is_some_and(|deadline| deadline <= now || now < self.node.core.cx.now) {
+        let has_clock_gone_back = now < self.node.core.cx.now;
+        if self.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
             self.duties.fire_timers(self.node.core_mut(), now);
         }
     }

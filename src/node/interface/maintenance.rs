@@ -33,7 +33,9 @@ impl StoreMaintenance {
     /// If the store has failed, returns the input that halts the node.
     pub fn step(&self, storage: &mut dyn Storage) -> Result<bool, Box<NodeInput>> {
         self.0.store.perform(|| storage.tidy()).map_err(|error| {
-            Box::new(Input::WriteFailed { id: WriteId::default(), reason: error.to_string() }.into())
+            // No batch has the default ID.
+            let failure = Input::WriteFailed { id: WriteId::default(), reason: error.to_string() };
+            Box::new(failure.into())
         })
     }
 }
@@ -46,24 +48,27 @@ pub(super) struct MaintenanceSchedule {
     /// Whether the driver has the schedule.
     pub(super) is_detached: bool,
     /// Number of tasks without a result.
-    running: usize,
+    running_tasks: usize,
     idle_since: Instant,
 }
 
 impl MaintenanceSchedule {
     pub(super) fn on_task_started(&mut self) {
-        self.running += 1;
+        self.running_tasks += 1;
     }
 
     /// Records the end of a task, which may have found out whether the store is tidy.
     pub(super) fn on_task_ended(&mut self, now: Instant, is_tidy: Option<bool>) {
-        self.running -= 1;
+        self.running_tasks -= 1;
         self.idle_since = now;
         self.is_tidy = is_tidy.unwrap_or(self.is_tidy);
     }
 
     /// Returns the time of the next step.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (!self.is_detached && !self.is_tidy && self.running == 0).then(|| self.idle_since + IDLE_TIME)
+        if self.is_detached || self.is_tidy || self.running_tasks > 0 {
+            return None;
+        }
+        Some(self.idle_since + IDLE_TIME)
     }
 }

@@ -19,6 +19,7 @@ impl<S: StateMachine> Node<S> {
         self.core.host.slot.allow_release();
         if !self.state_machine().runs_inline() {
             self.core_mut().defer_calls();
+            // The first call takes the authorizer from the state machine, which must happen before a job borrows that.
             self.core().host.authorizer();
             self.core.host.slot.allow_lending();
         }
@@ -49,9 +50,12 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
-    pub(crate) fn execute(&mut self, mut continues: impl FnMut() -> bool) -> Option<crate::node::Input> {
+    pub(crate) fn execute(
+        &mut self,
+        mut should_continue: impl FnMut() -> bool,
+    ) -> Option<crate::node::Input> {
         self.core_mut().host.keep_local();
         drop(self.core_mut().lend_state_machine());
-        self.core_mut().run_local(&mut continues)
+        self.core_mut().run_local(&mut should_continue)
     }
 }

@@ -52,20 +52,22 @@ impl Origin {
         }
     }
 
-    /// Records that a task begins, which is to follow this many changes. Returns whether it is its turn.
-    pub(super) fn begin_task(&self, after: u64, is_read: bool) -> bool {
+    /// Records that a task begins, which must follow this many tasks other than reads. Returns whether it runs in order.
+    pub(super) fn begin_task(&self, preceding_changes: u64, is_read: bool) -> bool {
         if is_read {
-            return self.changes_begun.load(Ordering::Relaxed) >= after;
+            // Later tasks may overtake a read.
+            return self.changes_begun.load(Ordering::Relaxed) >= preceding_changes;
         }
-        self.changes_begun.fetch_max(after + 1, Ordering::Relaxed) == after
+        let changes_begun = self.changes_begun.fetch_max(preceding_changes + 1, Ordering::Relaxed);
+        changes_begun == preceding_changes
     }
 
     /// Returns whether the driver is inside a task or a job.
     pub(super) fn is_running(&self, kind: WorkKind) -> bool {
-        self.running(kind).load(Ordering::Relaxed) > 0
+        self.running_count(kind).load(Ordering::Relaxed) > 0
     }
 
-    fn running(&self, kind: WorkKind) -> &AtomicU64 {
+    fn running_count(&self, kind: WorkKind) -> &AtomicU64 {
         match kind {
             WorkKind::Task => &self.running_tasks,
             WorkKind::Job => &self.running_jobs,
@@ -74,12 +76,12 @@ impl Origin {
 }
 
 impl Receipt {
-    /// Does the work, which must not panic.
-    pub(super) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        let running = self.origin.running(self.kind);
-        running.fetch_add(1, Ordering::Relaxed);
+    /// Does the work, and counts it as running meanwhile. It must not panic.
+    pub(super) fn while_running<T>(&self, work: impl FnOnce() -> T) -> T {
+        let running_count = self.origin.running_count(self.kind);
+        running_count.fetch_add(1, Ordering::Relaxed);
         let result = work();
-        running.fetch_sub(1, Ordering::Relaxed);
+        running_count.fetch_sub(1, Ordering::Relaxed);
         result
     }
 }

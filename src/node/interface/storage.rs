@@ -7,6 +7,9 @@ use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 
+/// Bytes of records that the default [`Storage::read_all`] reads at a time.
+const BYTES_PER_READ: usize = 1024 * 1024;
+
 /// The node that owns a store. It is recorded when the store is created, and checked whenever the store is opened.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct Owner {
@@ -98,12 +101,15 @@ pub trait Storage: Send {
         visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
     ) -> Result<(), StorageError> {
         for (partition, log) in logs.iter() {
-            let mut read = Read { partition, from: log.start(), until: log.end(), bytes: 1024 * 1024 };
+            let mut read = Read { partition, from: log.start(), until: log.end(), bytes: BYTES_PER_READ };
             while read.from < read.until {
                 let batches = self.read(&read)?;
                 read.from = batches.last().map_or(read.until, Batch::end);
-                if !batches.into_iter().all(|batch| visit(partition, batch)) {
-                    return Ok(());
+                for batch in batches {
+                    let should_continue = visit(partition, batch);
+                    if !should_continue {
+                        return Ok(());
+                    }
                 }
             }
         }

@@ -17,6 +17,7 @@ pub(crate) struct StoreGuard {
     has_saver: OnceLock<bool>,
     /// `None` again after the node has ended, because the saver may hold the lock of the store.
     saver: Mutex<Option<Box<dyn SnapshotSaver>>>,
+    /// Whether the node has ended, so that the saver is to be dropped as soon as no save uses it.
     is_released: AtomicBool,
 }
 
@@ -30,7 +31,7 @@ impl StoreGuard {
             return Err(error.clone());
         }
         let result =
-            catch_panic(operation).unwrap_or_else(|panic| Err(failed(format!("it panicked: {panic}"))));
+            catch_panic(operation).unwrap_or_else(|panic| Err(store_error(format!("it panicked: {panic}"))));
         result.map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
@@ -47,7 +48,8 @@ impl StoreGuard {
     /// Saves a snapshot with the detached saver.
     pub(crate) fn save_detached(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.with_saver(|saver| {
-            saver.as_mut().ok_or_else(|| failed("it is closed".to_owned()))?.save(snapshot)
+            let Some(saver) = saver else { return Err(store_error("it is closed".to_owned())) };
+            saver.save(snapshot)
         })
     }
 
@@ -76,11 +78,11 @@ impl StoreGuard {
             tracing::warn!("the store was not closed cleanly: {error}");
         }
         // A driver may still have reads.
-        self.failure.get_or_init(|| failed("it is closed".to_owned()));
+        self.failure.get_or_init(|| store_error("it is closed".to_owned()));
     }
 }
 
-fn failed(reason: String) -> StorageError {
+fn store_error(reason: String) -> StorageError {
     StorageError::Failed { place: "the store".to_owned(), reason }
 }
 

@@ -19,7 +19,7 @@ use crate::raft::Snapshot;
 pub struct StoreTask {
     pub(super) operation: StoreOperation,
     /// Number of earlier tasks, apart from reads.
-    pub(super) after: u64,
+    pub(super) preceding_changes: u64,
     pub(super) receipt: Receipt,
 }
 
@@ -34,7 +34,9 @@ pub(crate) enum StoreOperation {
     /// Only until the node knows that the store has a saver. It is a job from then on.
     Save(Snapshot),
     Upkeep(Upkeep),
+    /// Checks whether a full disk has free space again.
     CheckRoom,
+    /// Does one step of maintenance.
     Tidy,
     Finish,
 }
@@ -59,9 +61,9 @@ impl StoreTask {
 
     fn run_erased(mut self, storage: &mut dyn Storage) -> NodeInput {
         let mut task_report = self.receipt.task_report;
-        task_report.is_out_of_order = !self.receipt.origin.begin_task(self.after, self.is_read());
+        task_report.is_out_of_order = !self.receipt.origin.begin_task(self.preceding_changes, self.is_read());
         let guard = &self.receipt.origin.store;
-        let result = self.receipt.during(|| {
+        let result = self.receipt.while_running(|| {
             if matches!(self.operation, StoreOperation::Finish) {
                 guard.finish(storage);
                 return Ok(None);
@@ -75,6 +77,7 @@ impl StoreTask {
             let id = if let StoreOperation::Write(batch) = &self.operation {
                 batch.id
             } else {
+                // No batch has this ID.
                 WriteId::default()
             };
             Some(Input::WriteFailed { id, reason: error.to_string() })
@@ -101,18 +104,23 @@ impl StoreTask {
                 Ok(batches) => Input::Read { id: *id, batches },
                 Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
             }),
-            StoreOperation::Save(snapshot) if has_saver => Some(saved(origin.store.save_detached(snapshot))),
-            StoreOperation::Save(snapshot) => Some(saved(storage.save(snapshot))),
+            StoreOperation::Save(snapshot) if has_saver => {
+                Some(input_of_save(origin.store.save_detached(snapshot)))
+            }
+            StoreOperation::Save(snapshot) => Some(input_of_save(storage.save(snapshot))),
             StoreOperation::Upkeep(task) => {
                 let result = storage.upkeep(task)?;
                 *is_tidy = Some(false);
                 Some(Input::upkeep_done(origin.node, result))
             }
             StoreOperation::CheckRoom => {
-                storage.regains_room().then(|| compat::input::room_is_back(origin.node, Instant::ORIGIN))
+                let has_free_space = storage.regains_room();
+                // The time only goes into the ID of the input.
+                has_free_space.then(|| compat::input::room_is_back(origin.node, Instant::ORIGIN))
             }
             StoreOperation::Tidy => {
-                *is_tidy = Some(!storage.tidy()?);
+                let has_more_work = storage.tidy()?;
+                *is_tidy = Some(!has_more_work);
                 None
             }
             StoreOperation::Finish => None,
@@ -131,7 +139,7 @@ impl StoreTask {
 
 /// Returns the input for the result of a save. The node decides whether an error is final, because the disk may have been full at
 /// startup.
-pub(super) fn saved(result: Result<(), StorageError>) -> Input {
+pub(super) fn input_of_save(result: Result<(), StorageError>) -> Input {
     match result {
         Ok(()) => Input::SnapshotSaved,
         Err(error) => Input::SnapshotFailed { reason: error.to_string() },

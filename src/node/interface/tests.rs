@@ -585,7 +585,7 @@ fn slow_work_is_no_violation() {
     let mut watchdog = Watchdog::new(id(1), BTreeSet::new());
     let running = watchdog.issue(WorkKind::Job);
     let _queued = watchdog.issue(WorkKind::Job);
-    running.during(|| {
+    running.while_running(|| {
         for _ in 0..10 {
             watchdog.on_wall_clock_requested();
             watchdog.on_wall_clock();

@@ -36,7 +36,7 @@ impl Duty {
 
 /// A task or a job without a result.
 #[derive(Debug)]
-struct Outstanding {
+struct OutstandingWork {
     number: u64,
     kind: WorkKind,
     /// Consecutive readings of the wall clock at which the driver ran nothing of this kind.
@@ -46,14 +46,15 @@ struct Outstanding {
 #[derive(Debug)]
 pub(super) struct Watchdog {
     origin: Arc<Origin>,
-    last_number: u64,
+    last_receipt_number: u64,
     /// In the order of their numbers.
-    outstanding: VecDeque<Outstanding>,
+    outstanding: VecDeque<OutstandingWork>,
+    /// Number of requests for the wall clock since the driver last reported it.
     unanswered_readings: u8,
     pending_requests: SortedMap<RequestId, ()>,
     /// Addresses stay after a `HangUp`, because the driver may have queued their state before.
-    dialed: BTreeSet<PeerName>,
-    violated: Vec<Duty>,
+    dialed_addresses: BTreeSet<PeerName>,
+    violated_duties: Vec<Duty>,
     reports: VecDeque<Event>,
 }
 
@@ -61,12 +62,12 @@ impl Watchdog {
     pub(super) fn new(node: NodeId, peers: BTreeSet<PeerName>) -> Watchdog {
         Watchdog {
             origin: Arc::new(Origin::new(node)),
-            last_number: 0,
+            last_receipt_number: 0,
             outstanding: VecDeque::new(),
             unanswered_readings: 0,
             pending_requests: SortedMap::new(),
-            dialed: peers,
-            violated: Vec::new(),
+            dialed_addresses: peers,
+            violated_duties: Vec::new(),
             reports: VecDeque::new(),
         }
     }
@@ -77,9 +78,9 @@ impl Watchdog {
 
     /// Returns the receipt for a new task or job.
     pub(super) fn issue(&mut self, kind: WorkKind) -> Receipt {
-        self.last_number += 1;
-        let number = self.last_number;
-        self.outstanding.push_back(Outstanding { number, kind, idle_readings: 0 });
+        self.last_receipt_number += 1;
+        let number = self.last_receipt_number;
+        self.outstanding.push_back(OutstandingWork { number, kind, idle_readings: 0 });
         Receipt { origin: Arc::clone(&self.origin), number, kind, task_report: TaskReport::default() }
     }
 
@@ -115,20 +116,22 @@ impl Watchdog {
 
     /// Records that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
     pub(super) fn on_wall_clock_requested(&mut self) {
-        let mut overdue =
-            (self.unanswered_readings + 1 >= OVERDUE_AFTER_READINGS).then_some("`ReadWallClock`");
         self.unanswered_readings = (self.unanswered_readings + 1).min(OVERDUE_AFTER_READINGS);
+        let mut overdue_description = None;
+        if self.unanswered_readings == OVERDUE_AFTER_READINGS {
+            overdue_description = Some("`ReadWallClock`");
+        }
         for work in &mut self.outstanding {
             let is_idle = !self.origin.is_running(work.kind);
             work.idle_readings = if is_idle { work.idle_readings.saturating_add(1) } else { 0 };
             if work.idle_readings >= OVERDUE_AFTER_READINGS {
-                overdue = Some(match work.kind {
+                overdue_description = Some(match work.kind {
                     WorkKind::Task => "a task of the store",
                     WorkKind::Job => "a job",
                 });
             }
         }
-        if let Some(work) = overdue {
+        if let Some(work) = overdue_description {
             self.report(Duty::Results, format!("{work} has had no result for 30 s, and is not running"));
         }
     }
@@ -138,11 +141,11 @@ impl Watchdog {
     }
 
     pub(super) fn record_dial(&mut self, name: &PeerName) {
-        self.dialed.insert(name.clone());
+        self.dialed_addresses.insert(name.clone());
     }
 
     pub(super) fn check_link(&mut self, name: &PeerName) {
-        if !self.dialed.contains(name) {
+        if !self.dialed_addresses.contains(name) {
             self.report(
                 Duty::DialedConnections,
                 format!("it has passed `link` for {name}, which the node has not dialed"),
@@ -153,7 +156,10 @@ impl Watchdog {
     pub(super) fn record_request(&mut self, id: RequestId) {
         if is_reserved(id) {
             self.report(Duty::RequestIds, format!("the request ID {} is not below 2^63", id.value()));
-        } else if self.pending_requests.insert(id, ()).is_some() {
+            return;
+        }
+        let is_duplicate = self.pending_requests.insert(id, ()).is_some();
+        if is_duplicate {
             self.report(Duty::RequestIds, format!("two pending requests have the ID {}", id.value()));
         }
     }
@@ -163,8 +169,8 @@ impl Watchdog {
     }
 
     fn report(&mut self, duty: Duty, violation: String) {
-        if !self.violated.contains(&duty) {
-            self.violated.push(duty);
+        if !self.violated_duties.contains(&duty) {
+            self.violated_duties.push(duty);
             let duty = duty.number();
             let reason =
                 format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {violation}");

@@ -36,18 +36,18 @@ impl<S> Node<S> {
         if !core.cx.outputs.is_empty() || core.cx.jobs.has_waiting() || core.halted.is_some() {
             return None;
         }
-        Image::of(&core.cx, &core.state)
+        Image::capture(&core.cx, &core.state)
     }
 }
 
 impl Image {
     /// Not generic, so that the code that clones the parts is compiled only once.
-    fn of(cx: &Context, state: &State) -> Option<Image> {
+    fn capture(cx: &Context, state: &State) -> Option<Image> {
         let raft = match &cx.raft {
             Some(raft) => Some(raft.image()?),
             None => None,
         };
-        Some(Image { cx: cx.copy_with(raft), state: state.clone() })
+        Some(Image { cx: cx.copy_with_raft(raft), state: state.clone() })
     }
 
     /// Restores the node from the image.
@@ -66,7 +66,7 @@ impl Image {
     fn into_parts(self) -> (Context, State) {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
-        (cx.copy_with(raft), state)
+        (cx.copy_with_raft(raft), state)
     }
 
     /// Returns the ID of the node.

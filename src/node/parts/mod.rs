@@ -29,10 +29,10 @@ pub(super) trait Part {
     /// No answer of the former leader is awaited any more: the role, the term or the leader has changed, or the node halts.
     fn handle_leader_lost(&mut self, _cx: &mut Context) {}
 
-    /// The node does not lead after such a change, or it halts.
+    /// The node does not lead after a change of the role, the term or the leader, or it halts.
     fn handle_not_leading(&mut self, _cx: &mut Context) {}
 
-    /// The role, the term or the leader has changed. It follows the two events above.
+    /// The role, the term or the leader has changed. It follows `handle_leader_lost` and `handle_not_leading`.
     fn handle_soft_state_change(&mut self, _cx: &mut Context, _soft_state: SoftState) {}
 
     /// The members have changed.

@@ -17,6 +17,7 @@ use crate::raft::Raft;
 /// A node without the type of its state machine. It has all the logic, which is therefore compiled only once.
 pub(in crate::node) type Core<'a> = CoreWith<dyn Slot + 'a>;
 
+/// A node with the slot `T` for its state machine.
 pub(in crate::node) struct CoreWith<T: ?Sized> {
     pub(in crate::node) cx: Context,
     pub(in crate::node) state: State,
@@ -32,10 +33,11 @@ impl Core<'_> {
         if self.cx.raft.is_none() {
             self.cx.expected_lineage = options.lineage;
         }
-        if let Some(rate) = options.scrub_rate {
-            self.state.repair.set_scrub_rate(self.cx.now, rate);
+        if let Some(bytes_per_second) = options.scrub_rate {
+            self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
         }
         self.state.leadership.priority = options.priority;
+        // The default size of the ring is not recorded.
         self.cx.virtual_nodes =
             options.virtual_nodes.filter(|count| *count != crate::partition::ring::VIRTUAL_NODES);
         self.first_election = options.first_election;
@@ -52,6 +54,7 @@ impl Core<'_> {
         if let Some(replicas) = &self.state.replica_host.replicas {
             replicas.assert_invariants();
         }
+        // Changes of the access policy have a limit of their own.
         let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
         // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
         assert!(
@@ -62,10 +65,10 @@ impl Core<'_> {
 
     /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
     pub(in crate::node) fn halt(&mut self, reason: Halt) {
-        self.state.each(|part| part.handle_not_leading(&mut self.cx));
-        self.state.each(|part| part.handle_leader_lost(&mut self.cx));
-        self.state.each(|part| part.handle_halt(&mut self.cx));
-        self.abandon_read_only_calls(true);
+        self.state.for_each_part(|part| part.handle_not_leading(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_halt(&mut self.cx));
+        self.reject_all_read_only_calls();
         self.abandon_answers();
         self.halted = Some(reason);
         self.report_halt();
@@ -85,10 +88,11 @@ impl Core<'_> {
             self.cx.now
         );
         if self.cx.formation.watches_for_pauses()
-            && let Some(due) = self.next_deadline()
+            && let Some(deadline) = self.next_deadline()
         {
             // The delay up to the last call has been counted already.
-            self.cx.formation.on_timer_lateness(now, now.saturating_since(due.max(self.cx.now)));
+            let lateness = now.saturating_since(deadline.max(self.cx.now));
+            self.cx.formation.on_timer_lateness(now, lateness);
         }
         self.cx.now = now;
     }
@@ -96,7 +100,7 @@ impl Core<'_> {
     /// Starts a new step: the budgets of work per step are full again.
     fn begin_turn(&mut self) {
         self.cx.replies.begin_turn();
-        self.state.each(|part| part.begin_turn(&mut self.cx));
+        self.state.for_each_part(|part| part.begin_turn(&mut self.cx));
         if let Some(raft) = &mut self.cx.raft {
             raft.begin_turn();
         }
@@ -105,6 +109,7 @@ impl Core<'_> {
     /// Handles one input.
     pub(in crate::node) fn step(&mut self, now: Instant, incoming: Incoming) {
         self.advance_clock(now);
+        // These inputs only describe the following ones, so they begin no step, and a halted node takes them, too.
         if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
             return self.handle_local(input);
         }
@@ -121,14 +126,14 @@ impl Core<'_> {
         if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }
-        let soft_state = self.cx.soft_state();
+        let soft_state_before = self.cx.soft_state();
         match incoming {
             Incoming::Message { from, lineage, message } => self.handle_message(from, lineage, message),
             Incoming::Request { id, from, request } => self.handle_request(id, from, request),
             Incoming::Local(input) => self.handle_local(input),
             Incoming::JobDone(result) => self.handle_job_result(result),
         }
-        self.route_soft_state(soft_state);
+        self.route_soft_state(soft_state_before);
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
@@ -139,14 +144,14 @@ impl Core<'_> {
         }
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
-        let soft_state = self.cx.soft_state();
+        let soft_state_before = self.cx.soft_state();
         let may_lead = !self.cx.lacks_state && !self.state.leadership.defers_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
             raft.advance_clock(now, may_lead);
         }
-        self.route_soft_state(soft_state);
-        self.state.each(|part| part.handle_timeout(&mut self.cx));
-        self.abandon_read_only_calls(false);
+        self.route_soft_state(soft_state_before);
+        self.state.for_each_part(|part| part.handle_timeout(&mut self.cx));
+        self.reject_overdue_read_only_calls();
         self.send_disk_queries();
         self.review_leadership();
         self.review_sightings();
@@ -157,9 +162,10 @@ impl Core<'_> {
             self.state.readiness.watch_copies(&self.cx, replicas.copied_total());
         }
         if self.state.diagnosis.is_due(&self.cx) {
-            let ready = self.readiness();
-            let others = [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];
-            self.state.diagnosis.review(&mut self.cx, ready, others.into_iter().flatten());
+            let readiness = self.readiness();
+            let other_problems =
+                [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];
+            self.state.diagnosis.review(&mut self.cx, readiness, other_problems.into_iter().flatten());
         }
         self.consider_snapshot();
         self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
@@ -167,7 +173,8 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
-        if self.cx.is_on_disk && !self.cx.driver.runs_executor && self.halted.is_none() {
+        let runs_database_inline = self.cx.is_on_disk && !self.cx.driver.runs_executor;
+        if runs_database_inline && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
         }
@@ -207,7 +214,10 @@ impl Core<'_> {
         if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more() || self.may_repeat_query() {
             return Some(self.cx.now);
         }
-        let raft = self.cx.raft.as_ref().and_then(Raft::deadline);
-        [self.cx.formation.deadline(), raft, self.state.deadline(&self.cx)].into_iter().flatten().min()
+        let raft_deadline = self.cx.raft.as_ref().and_then(Raft::deadline);
+        [self.cx.formation.deadline(), raft_deadline, self.state.deadline(&self.cx)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -117,7 +117,7 @@ impl State {
     }
 
     /// Passes an event to all parts.
-    pub(in crate::node) fn each(&mut self, mut handle: impl FnMut(&mut dyn Part)) {
+    pub(in crate::node) fn for_each_part(&mut self, mut handle: impl FnMut(&mut dyn Part)) {
         for_each_part!(part in self => handle(part));
     }
 

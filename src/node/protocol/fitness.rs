@@ -20,28 +20,30 @@ pub(crate) struct Fitness {
     pub(crate) lag: Duration,
     /// Time that its state machine needs for one command.
     pub(crate) command_time: Duration,
+    /// Time that its disk needs for one write.
     pub(crate) sync_time: Duration,
-    /// The least delay to assume: during its probation, the one for which it has resigned.
+    /// Lower bound of [`Fitness::delay`]. For a while after a node has resigned (its *probation*), this is the delay for which it resigned.
     pub(crate) last_delay: Duration,
     /// The operator's priority, or 0 during its probation, and while it misses a member that the leader reaches.
     pub(crate) priority: u8,
 }
 
 impl Fitness {
-    /// Returns the time that a new command would take at this node, behind `queued` others.
-    pub(crate) fn delay(&self, queued: usize) -> Duration {
+    /// Returns the time that a new command would take at this node, behind this many queued ones.
+    pub(crate) fn delay(&self, queued_commands: usize) -> Duration {
         if self.obstacle.is_some() {
             return Duration::MAX;
         }
-        // It waits for the write in flight, and then for its own.
-        self.apply_time(queued).saturating_add(self.sync_time.saturating_mul(2)).max(self.last_delay)
+        // The command waits for the write in flight, and then for its own.
+        let write_time = self.sync_time.saturating_mul(2);
+        self.apply_time(queued_commands).saturating_add(write_time).max(self.last_delay)
     }
 
-    /// Returns what makes this node a poor leader for `queued` commands.
-    pub(crate) fn unfitness(&self, timing: &Timing, queued: usize) -> Option<Unfitness> {
+    /// Returns what makes this node a poor leader for this many queued commands.
+    pub(crate) fn unfitness(&self, timing: &Timing, queued_commands: usize) -> Option<Unfitness> {
         if self.obstacle.is_some() {
             self.obstacle
-        } else if self.apply_time(queued) >= timing.election_timeout.end {
+        } else if self.apply_time(queued_commands) >= timing.election_timeout.end {
             Some(Unfitness::Behind)
         } else if is_disk_slow(self.sync_time, timing) {
             Some(Unfitness::DiskSlow)
@@ -50,27 +52,33 @@ impl Fitness {
         }
     }
 
-    /// Returns whether this voter should take over from a leader that has `queued` commands.
-    pub(crate) fn outranks(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
-        let is_preferred = self.priority > leader.priority && self.unfitness(timing, queued).is_none();
-        let is_faster =
-            leader.takeover_delay_max(timing, queued).is_some_and(|threshold| self.delay(queued) < threshold);
-        is_preferred || (is_faster && self.lag < timing.election_timeout.end)
+    /// Returns whether this voter should take over from a leader that has this many queued commands.
+    pub(crate) fn outranks(&self, leader: &Fitness, timing: &Timing, queued_commands: usize) -> bool {
+        let is_preferred =
+            self.priority > leader.priority && self.unfitness(timing, queued_commands).is_none();
+        let is_faster = leader
+            .takeover_delay_max(timing, queued_commands)
+            .is_some_and(|threshold| self.delay(queued_commands) < threshold);
+        let is_caught_up = self.lag < timing.election_timeout.end;
+        is_preferred || (is_faster && is_caught_up)
     }
 
     /// Returns whether this voter could take over from a leader without having to give the leadership back for its speed.
-    pub(crate) fn is_match_for(&self, leader: &Fitness, timing: &Timing, queued: usize) -> bool {
-        let is_outranked = Fitness { priority: 0, ..*leader }.outranks(self, timing, queued);
-        self.obstacle.is_none() && self.last_delay.is_zero() && !is_outranked
+    pub(crate) fn is_match_for(&self, leader: &Fitness, timing: &Timing, queued_commands: usize) -> bool {
+        let leader_without_priority = Fitness { priority: 0, ..*leader };
+        let is_outranked = leader_without_priority.outranks(self, timing, queued_commands);
+        let is_on_probation = !self.last_delay.is_zero();
+        self.obstacle.is_none() && !is_on_probation && !is_outranked
     }
 
     /// Returns the delay below which another node should take over, if this one is unfit.
-    pub(crate) fn takeover_delay_max(&self, timing: &Timing, queued: usize) -> Option<Duration> {
-        self.unfitness(timing, queued).map(|_| self.delay(queued) / SPEED_MARGIN)
+    pub(crate) fn takeover_delay_max(&self, timing: &Timing, queued_commands: usize) -> Option<Duration> {
+        let is_unfit = self.unfitness(timing, queued_commands).is_some();
+        is_unfit.then(|| self.delay(queued_commands) / SPEED_MARGIN)
     }
 
-    fn apply_time(&self, queued: usize) -> Duration {
-        self.lag.saturating_add(self.command_time.saturating_mul(saturating_u32(queued)))
+    fn apply_time(&self, queued_commands: usize) -> Duration {
+        self.lag.saturating_add(self.command_time.saturating_mul(saturating_u32(queued_commands)))
     }
 }
 

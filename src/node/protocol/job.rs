@@ -20,7 +20,7 @@ pub(crate) enum JobResult {
     FrozenQuery { job: JobId, outcome: FrozenOutcome },
     /// The digest of a large state, if it could be read back.
     Audited(Option<StateDigest>),
-    /// A round on the database has ended.
+    /// A round of maintenance on the database has ended.
     DatabaseMaintained(Option<Box<Round>>),
     /// An audit or a transfer could not read the database.
     DatabaseUnreadable { reader: DatabaseReader, reason: String },
@@ -36,7 +36,7 @@ pub(crate) enum JobResult {
     MetadataEncoded { job: JobId, metadata: Option<Bytes> },
 }
 
-/// Tells a job from the other ones of its kind. It has at most 62 bits.
+/// Tells a job from the other ones of its kind. It has at most 62 bits, because it travels in a request ID whose highest two bits mark a job.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct JobId(u64);
 

@@ -54,9 +54,13 @@ pub(crate) enum PeerMessage {
         probe: Probe,
         commit: Option<LogIndex>,
     },
+    /// Asks to join, or announces the address of a member.
     Announce {
+        /// The member record that the sender wants in the directory.
         listing: Listing,
+        /// Whether the sender's log is intact, new or lost.
         life: Life,
+        /// The challenge of the leader to which this responds.
         proves: Option<CallId>,
     },
     Notice {
@@ -65,13 +69,17 @@ pub(crate) enum PeerMessage {
         token: Option<Token>,
         notice: Notice,
     },
+    /// Tells a peer the gossip address of the sender.
     Meet {
         address: SocketAddr,
     },
+    /// Tells a node that it was removed.
     Dismissed {
         node: NodeId,
     },
+    /// A heartbeat for the controller.
     Beat(Box<Heartbeat>),
+    /// Asks the controller to change the ISRs of partitions.
     Alterations(Vec<Alteration>),
     /// Asks a node for the space on its disk, and for the sizes of partitions.
     DiskQuery(DiskQuery),
@@ -126,7 +134,7 @@ impl PeerMessage {
     }
 }
 
-/// The lineage of a node, as it tells its peers.
+/// The handshake in which a node tells a peer its lineage.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Greeting {
     pub(crate) lineage: Lineage,
@@ -145,9 +153,9 @@ pub(crate) struct Greeting {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Sighting {
     pub(crate) generation: Generation,
-    /// The members whose places it cannot take.
+    /// The members that the later generation cannot have replaced.
     pub(crate) coexisting: BTreeSet<NodeId>,
-    /// A member whose place it seems to have taken. The sender halts unless the recipient objects.
+    /// A member that the later generation seems to have replaced. The sender halts unless the recipient objects.
     pub(crate) displaced: Option<NodeId>,
 }
 
@@ -168,6 +176,7 @@ pub(crate) struct HashPoll {
     /// The oldest and the latest version that its binary supports.
     pub(crate) versions: (u16, u16),
     pub(crate) hashes: Vec<(LogIndex, Hashes)>,
+    /// Whether a quorum contradicts the sender's hashes.
     pub(crate) is_outvoted: bool,
     pub(crate) is_reply: bool,
 }

@@ -86,7 +86,7 @@ pub(crate) enum Purpose {
 pub(crate) enum NodeRequest {
     /// Return the status of the state machine, and the health of the node.
     Health,
-    /// The same, and build a snapshot if the state has changed since the last one.
+    /// Like `Health`, but also build a snapshot if the state has changed since the last one.
     Snapshot,
     /// Return the lineage, which a client checks before any other request.
     Lineage,
@@ -98,6 +98,7 @@ pub(crate) enum NodeRequest {
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
+    /// Set the preference for this node as the leader.
     Priority(u8),
     /// Return the access policy, with a linearizable read.
     Policy,
@@ -106,9 +107,9 @@ pub(crate) enum NodeRequest {
     /// End sessions. The reply is that of a change of the policy.
     EndSessions(Termination),
     Access(AccessQuery),
-    /// Return the moves of the controller.
+    /// Return the partition reassignments of the controller.
     Moves,
-    /// The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
+    /// Change the replication factor of a topic. The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
     SetFactor(FactorChange),
     /// Return the size of the hash ring, with a linearizable read.
     VirtualNodes,
@@ -121,7 +122,7 @@ pub(crate) enum AccessQuery {
     OwnGrants,
     /// A page of sessions from an ID on, with a linearizable read at the leader, which alone knows the time.
     Sessions(SessionSelector, LogIndex),
-    /// Whether this node has met a name or a certificate.
+    /// Whether this node has seen a caller with this name or a certificate.
     HasSeen(access::Revocation),
     /// The names of topics, for the audit log.
     TopicNames(Vec<TopicId>),
@@ -176,7 +177,8 @@ impl RemoteRequest {
             RemoteRequest::AddMember { .. } | RemoteRequest::ChangeMembers(_) => true,
             RemoteRequest::Partition { request, .. } => matches!(request, PartitionRequest::Produce(_)),
             RemoteRequest::Exchange(direction, exchange) => {
-                *direction == Direction::Write || exchange.deletions().next().is_some()
+                let has_deletion = || exchange.deletions().next().is_some();
+                *direction == Direction::Write || has_deletion()
             }
             RemoteRequest::Node(request) => matches!(
                 request,

@@ -17,7 +17,7 @@ use crate::raft::{self, Persist};
 
 /// Maximum number of changes and ends of sessions that are appended and not applied. They do not count as proposals, so
 /// that no client can hold up its own revocation.
-const PENDING_MAX: usize = 64;
+const PENDING_CHANGES_MAX: usize = 64;
 /// Maximum number of topics that one line of the audit log names.
 const TOPIC_NAMES_MAX: usize = 64;
 
@@ -38,10 +38,10 @@ impl Core<'_> {
             Some(snapshot) => Some(snapshot.at.index),
             // A leader only appends.
             None if cx.leads() => None,
-            None => persist.entries.first().map(|first| first.at.index),
+            None => persist.entries.first().map(|first_entry| first_entry.at.index),
         };
-        if let Some(from) = replaced_from {
-            cx.access.truncate(cx.cluster_state.policy(), from);
+        if let Some(from_index) = replaced_from {
+            cx.access.truncate(cx.cluster_state.policy(), from_index);
         }
         cx.access.read(&persist.entries);
     }
@@ -57,10 +57,10 @@ impl Core<'_> {
             return cx.reply(id, cx.node_reply(&NodeReply::PolicyError(&error)));
         }
         let command = ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time());
-        let before = cx.last_index();
+        let last_index_before = cx.last_index();
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
         // The next commands are appended before Raft outputs this entry.
-        if cx.last_index() > before {
+        if cx.last_index() > last_index_before {
             cx.access.append(cx.last_index(), change);
         }
     }
@@ -74,11 +74,11 @@ impl Core<'_> {
             return self.cx.reply(id, reply);
         }
         let command = ControlEntry::EndSessions(termination).seal(self.cx.cluster_time());
-        let before = self.cx.last_index();
+        let last_index_before = self.cx.last_index();
         self.cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
-        let last = self.cx.last_index();
-        if last > before {
-            self.cx.access.record_termination(last);
+        let last_index = self.cx.last_index();
+        if last_index > last_index_before {
+            self.cx.access.record_termination(last_index);
         }
     }
 
@@ -88,11 +88,16 @@ impl Core<'_> {
         if !cx.leads() {
             return Err(cx.reject(cx.not_leader()));
         }
-        let has_level =
-            cx.metadata().feature_level() >= level || (level == ACCESS_CONTROL && cx.has_access_control());
+        let has_level = if level == ACCESS_CONTROL {
+            // This level counts as soon as it is in the log.
+            cx.has_access_control()
+        } else {
+            cx.metadata().feature_level() >= level
+        };
         let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
-        let is_busy = cx.access.in_flight() >= PENDING_MAX || self.state.leaving.is_closed();
-        if is_busy || (may_be_behind && !has_level) {
+        let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.is_closed();
+        let may_reach_level_soon = may_be_behind && !has_level;
+        if is_busy || may_reach_level_soon {
             return Err(cx.reject(Rejection::Busy));
         }
         if !has_level {
@@ -105,7 +110,7 @@ impl Core<'_> {
         match query {
             AccessQuery::Sessions(..) if !self.cx.leads() => self.cx.reject_request(id, self.cx.not_leader()),
             AccessQuery::OwnGrants | AccessQuery::Sessions(..) => {
-                self.handle_query(id, ReadRequest::Access(Arc::clone(sender), query));
+                self.queue_linearizable_read(id, ReadRequest::Access(Arc::clone(sender), query));
             }
             AccessQuery::HasSeen(_) | AccessQuery::TopicNames(_) | AccessQuery::TokenAuthorities => {
                 let reply = self.answer_access(sender, &query);
@@ -120,24 +125,28 @@ impl Core<'_> {
             return self.cx.reject(rejection);
         }
         let cx = &self.cx;
-        let state = &self.cx.cluster_state;
+        let cluster_state = &self.cx.cluster_state;
         let answer = match query {
             AccessQuery::OwnGrants => {
-                AccessAnswer::OwnGrants(grants_of(cx, state.policy(), sender).map(Vec::from))
+                AccessAnswer::OwnGrants(grants_of(cx, cluster_state.policy(), sender).map(Vec::from))
             }
-            AccessQuery::Sessions(selector, from) => {
-                AccessAnswer::Sessions(state.session_table().page(*selector, *from, cx.cluster_time()))
-            }
+            AccessQuery::Sessions(selector, from_index) => AccessAnswer::Sessions(
+                cluster_state.session_table().page(*selector, *from_index, cx.cluster_time()),
+            ),
             AccessQuery::HasSeen(subject) => {
-                let has_session =
-                    matches!(subject, Revocation::Name(name) if state.session_table().owners.count(name) > 0);
+                let has_session = matches!(subject, Revocation::Name(name) if cluster_state.session_table().owners.count(name) > 0);
                 AccessAnswer::HasSeen(has_session || cx.access.seen.contains(subject))
             }
             AccessQuery::TopicNames(topics) => {
-                let name = |id: &TopicId| Some((*id, cx.metadata().topic(*id)?.spec.name.clone()));
-                AccessAnswer::TopicNames(topics.iter().take(TOPIC_NAMES_MAX).filter_map(name).collect())
+                let id_with_name =
+                    |id: &TopicId| cx.metadata().topic(*id).map(|topic| (*id, topic.spec.name.clone()));
+                AccessAnswer::TopicNames(
+                    topics.iter().take(TOPIC_NAMES_MAX).filter_map(id_with_name).collect(),
+                )
             }
-            AccessQuery::TokenAuthorities => AccessAnswer::TokenAuthorities(state.enrollment().authorities()),
+            AccessQuery::TokenAuthorities => {
+                AccessAnswer::TokenAuthorities(cluster_state.enrollment().authorities())
+            }
         };
         cx.node_reply(&NodeReply::Access(&answer))
     }

@@ -19,8 +19,10 @@ use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
-/// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
+/// Work for a mark (an entry at which all nodes hash their state), in entries. It limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK: usize = 256;
+/// [Effort](effort) of applying an entry, and of ending a session.
+const ENTRY_EFFORT: u64 = 10;
 /// [Effort](effort) of a timer that runs inline: a millisecond.
 const TIMER_EFFORT: u64 = 10_000;
 
@@ -29,22 +31,22 @@ impl Core<'_> {
     /// (Raft §8).
     ///
     /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
-    /// one has done enough. What the executor has applied cannot wait, so a task has at most one such entry.
+    /// step has done enough. What the executor has applied cannot wait, so a task has at most one such entry.
     pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
-        let before = self.cx.applied;
+        let applied_before = self.cx.applied;
         let mut entries = entries.into_iter();
         for entry in entries.by_ref() {
             self.cx.applied_bytes += to_u64(entry.length());
-            let applied = self.apply_entry(&entry);
+            let outcome = self.apply_entry(&entry);
             if self.halted.is_some() {
                 return;
             }
-            self.state.proposals.answer_proposal(&mut self.cx, entry.at, applied);
+            self.state.proposals.answer_proposal(&mut self.cx, entry.at, outcome);
             if !self.cx.driver.runs_executor && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
                 break;
             }
         }
-        self.propagate_changes(before);
+        self.propagate_changes(applied_before);
         self.state.snapshots.on_applied(self.cx.applied);
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
         raft.postpone(entries);
@@ -53,27 +55,29 @@ impl Core<'_> {
         self.consider_snapshot();
     }
 
+    /// Applies one entry. Returns `None` for the empty entry of a new leader.
     fn apply_entry(&mut self, entry: &Entry) -> Option<Applied> {
-        effort::spend(10);
+        effort::spend(ENTRY_EFFORT);
         self.cx.applied = entry.at.index;
         match &entry.content {
             Content::Change(change) => {
                 self.cx.cluster_state.apply_change(change);
                 Some(Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false })
             }
-            Content::Command(command) => (!command.is_empty()).then(|| self.apply(entry.at, command)),
+            Content::Command(command) if command.is_empty() => None,
+            Content::Command(command) => Some(self.apply_command(entry.at, command)),
         }
     }
 
-    fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
+    fn apply_command(&mut self, position: Position, entry: &[u8]) -> Applied {
         let host = &mut self.host;
         let comparison = &mut self.state.comparison;
-        let partitions_before = self.cx.metadata().partitions();
-        let mut sessions_ended = 0;
+        let partition_count_before = self.cx.metadata().partitions();
+        let mut ended_session_count = 0;
         let version = self.cx.cluster_state.version();
         let mut control_entry = None;
         let mut failure = None;
-        let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| {
+        let outcome = self.cx.cluster_state.apply_by(position, entry, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
             }
@@ -81,25 +85,28 @@ impl Core<'_> {
                 return Bytes::new();
             }
             let Some(effect) = Effect::of(&context, call, version) else { return Bytes::new() };
-            let answer = host.change(&context, effect).map_err(|error| failure = Some(error));
+            let answer = host.change(&context, effect).unwrap_or_else(|error| {
+                failure = Some(error);
+                Bytes::new()
+            });
             match effect {
-                Effect::Command(_) => comparison.add_answer(at.index, answer.as_deref().unwrap_or_default()),
-                Effect::SessionEnd(_) => sessions_ended += 1,
+                Effect::Command(_) => comparison.add_answer(position.index, &answer),
+                Effect::SessionEnd(_) => ended_session_count += 1,
                 Effect::Raise(_) | Effect::Timer => {}
             }
-            answer.unwrap_or_default()
+            answer
         });
-        effort::spend(10 * to_u64(sessions_ended));
-        self.cx.count_work(sessions_ended);
+        effort::spend(ENTRY_EFFORT * to_u64(ended_session_count));
+        self.cx.count_work(ended_session_count);
         if let Some(error) = failure {
-            self.halt(Halt::StateMachineFailed(self.failure(error)));
-            return applied;
+            self.halt(Halt::StateMachineFailed(self.describe_failure(error)));
+            return outcome;
         }
         if let Some(control) = control_entry {
             self.handle_control_entry(control);
-            return applied;
+            return outcome;
         }
-        match &applied {
+        match &outcome {
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
                 self.state.audits.count_command(entry.len());
@@ -108,7 +115,7 @@ impl Core<'_> {
                 self.state.snapshots.retry_soon_if_full(self.cx.now);
                 // A leader has counted the command when it admitted it.
                 if !self.cx.leads() {
-                    self.state.snapshots.charge(at.index, entry.len());
+                    self.state.snapshots.charge(position.index, entry.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
@@ -122,17 +129,21 @@ impl Core<'_> {
             }
             Applied::Metadata(ordered) => {
                 let metadata = self.cx.cluster_state.metadata();
-                self.cx.count_work(metadata.examined(&ordered.answer, &ordered.deltas, partitions_before));
+                self.cx.count_work(metadata.examined(
+                    &ordered.answer,
+                    &ordered.deltas,
+                    partition_count_before,
+                ));
                 self.on_metadata_applied(ordered);
             }
             Applied::Opened(_) | Applied::Expired | Applied::Malformed => {}
         }
-        applied
+        outcome
     }
 
     /// Passes an applied metadata command to the parts, and reports what it has changed.
     fn on_metadata_applied(&mut self, ordered: &Ordered) {
-        self.state.each(|part| part.handle_metadata_applied(&mut self.cx, ordered));
+        self.state.for_each_part(|part| part.handle_metadata_applied(&mut self.cx, ordered));
         if ordered.deltas.is_empty() {
             return;
         }
@@ -151,7 +162,7 @@ impl Core<'_> {
     }
 
     /// Describes a failure of the state machine at the entry that is being applied.
-    fn failure(&self, error: CallError) -> StateMachineFailure {
+    fn describe_failure(&self, error: CallError) -> StateMachineFailure {
         let index = self.cx.applied;
         let version = self.cx.cluster_state.version();
         StateMachineFailure { index, version, is_restoring: false, message: error.message }
@@ -159,16 +170,17 @@ impl Core<'_> {
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
     pub(super) fn propagate_changes(&mut self, after: LogIndex) {
-        let watched = self.state.waiting_queries.watched(after);
-        let Some(progress) = self.host.progress(watched) else { return };
+        let watched_after = self.state.waiting_queries.watched(after);
+        let Some(progress) = self.host.progress(watched_after) else { return };
         match progress.deadline {
             Ok(deadline) => self.cx.timer = deadline.map(ClusterTime::reaching),
-            Err(error) => return self.halt(Halt::StateMachineFailed(self.failure(error))),
+            Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
-        if let Some(after) = watched {
+        if let Some(after) = watched_after {
             let waiting_queries = &mut self.state.waiting_queries;
-            let released = self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
-            waiting_queries.release(&released, after);
+            let released_queries =
+                self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
+            waiting_queries.release(&released_queries, after);
         }
     }
 
@@ -176,7 +188,7 @@ impl Core<'_> {
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
         let progress = self.host.progress(None);
         let deadline = progress.unwrap_or_else(|| calls::progress(self.host.get(), None)).deadline;
-        self.cx.timer = deadline.map_err(|error| self.failure(error))?.map(ClusterTime::reaching);
+        self.cx.timer = deadline.map_err(|error| self.describe_failure(error))?.map(ClusterTime::reaching);
         Ok(())
     }
 
@@ -185,8 +197,8 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match control {
             ControlEntry::InForce(rules) => {
-                if let Err(other) = state.binary_versions.own.check(&rules) {
-                    self.halt(Halt::OtherRules(other));
+                if let Err(mismatch) = state.binary_versions.own.check(&rules) {
+                    self.halt(Halt::OtherRules(mismatch));
                 }
             }
             ControlEntry::Timer => {
@@ -195,15 +207,16 @@ impl Core<'_> {
                     // Any call of a burst may be slow, so each one ends its step.
                     cx.exhaust_step_budget();
                 }
+                // A timer may write to the database, like a command of length 0.
                 cx.database.count_command(0);
                 state.comparison.on_timer_applied(cx);
             }
-            ControlEntry::Mark { .. } => self.schedule_next(TaskKind::HashState),
+            ControlEntry::Mark { .. } => self.run_or_schedule(TaskKind::HashState),
             ControlEntry::Audit => {
-                let takes_part = state.audits.on_audit_applied(cx);
-                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
+                let joins_audit = state.audits.on_audit_applied(cx);
+                if joins_audit && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
                     state.verdict.begin_audit(cx);
-                    self.schedule_next(TaskKind::Audit);
+                    self.run_or_schedule(TaskKind::Audit);
                 }
             }
             ControlEntry::Compare { node, versions, mark, hashes } => {
@@ -230,31 +243,32 @@ impl Core<'_> {
     /// replace the log with it.
     pub(super) fn hash_state_at_mark(&mut self) {
         let Core { cx, state, host, .. } = self;
-        let mark = cx.applied;
-        let mut answers = state.comparison.answers;
-        let hashed = host.hash_state(state.comparison.hash_options(cx), &mut answers);
-        state.comparison.record_length(mark, hashed.length);
+        let mark_index = cx.applied;
+        let mut answers_hash = state.comparison.answers;
+        let hashed_state = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
+        state.comparison.record_length(mark_index, hashed_state.length);
         cx.count_work(MARK_WORK);
-        let hashes = Hashes { answers, state: hashed.hash.clone().unwrap_or_default() };
-        state.audits.on_mark(hashed.hash != Ok(None));
-        match hashed.hash {
-            Err(error) => state.snapshots.record_unreadable(cx, mark, error.0),
-            Ok(Some(_)) => state.snapshots.record_readable(mark),
+        let hashes = Hashes { answers: answers_hash, state: hashed_state.hash.clone().unwrap_or_default() };
+        let is_hashed = hashed_state.hash != Ok(None);
+        state.audits.on_mark(is_hashed);
+        match hashed_state.hash {
+            Err(error) => state.snapshots.record_unreadable(cx, mark_index, error.0),
+            Ok(Some(_)) => state.snapshots.record_readable(mark_index),
             Ok(None) => {}
         }
-        state.comparison.record_hashes(cx, &state.binary_versions, mark, hashes);
+        state.comparison.record_hashes(cx, &state.binary_versions, mark_index, hashes);
         state.verdict.begin_mark(cx);
-        state.verdict.record_hashes(cx, cx.config.id, mark, hashes);
+        state.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
     pub(super) fn handle_audited(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
-        let Some(at) = state.audits.end(cx, digest) else { return };
+        let Some(index) = state.audits.end(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                state.verdict.record_hashes(cx, cx.config.id, at, hashes);
+                state.verdict.record_hashes(cx, cx.config.id, index, hashes);
                 self.publish_audit();
                 self.report_audit();
             }
@@ -267,9 +281,9 @@ impl Core<'_> {
     ///
     /// A new leader thus completes the audit of its predecessor. The next one may be far off, and an idle cluster has none.
     pub(super) fn publish_audit(&mut self) {
-        if let Some((at, hash)) = self.state.audits.unpublished() {
+        if let Some((index, hash)) = self.state.audits.unpublished() {
             let hashes = Hashes { answers: None, state: Some(hash) };
-            publish(&mut self.cx, &self.state.binary_versions, at, hashes);
+            publish(&mut self.cx, &self.state.binary_versions, index, hashes);
         }
     }
 
@@ -278,16 +292,16 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
-        if let Some(at) = state.verdict.outvoted_by(cx, from) {
-            state.comparison.report(cx, &state.binary_versions, from, versions, None, at);
+        if let Some(index) = state.verdict.outvoted_by(cx, from) {
+            state.comparison.report(cx, &state.binary_versions, from, versions, None, index);
         }
     }
 
     /// Audits -> comparison: reports a large state that differs from the leader's.
     fn report_audit(&mut self) {
         let Core { cx, state, .. } = self;
-        if let Some((at, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
-            state.comparison.report(cx, &state.binary_versions, leader, versions, None, at);
+        if let Some((index, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
+            state.comparison.report(cx, &state.binary_versions, leader, versions, None, index);
         }
     }
 }

@@ -18,9 +18,9 @@ use crate::node::{Input, Rejection, compat};
 use crate::raft::{self, Entry};
 
 /// Maximum number of entries in one task.
-const ENTRIES_MAX: usize = 2048;
+const TASK_ENTRIES_MAX: usize = 2048;
 /// Maximum size of these entries in bytes, unless the first one is larger.
-const ENTRY_BYTES_MAX: usize = 256 * 1024;
+const TASK_BYTES_MAX: usize = 256 * 1024;
 
 impl Core<'_> {
     /// Returns the job that drops the state machine, if the node is offloaded. The node is unusable afterwards.
@@ -28,6 +28,7 @@ impl Core<'_> {
         self.host.release(core::mem::take(&mut self.cx.jobs))
     }
 
+    /// Leaves all calls of the state machine to the executor from now on.
     pub(in crate::node) fn defer_calls(&mut self) {
         self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
@@ -37,9 +38,9 @@ impl Core<'_> {
     }
 
     /// Carries out the task of a local state machine, once its job has been handed out.
-    pub(in crate::node) fn run_local(&mut self, continues: &mut dyn FnMut() -> bool) -> Option<Input> {
-        let count = self.host.run_local(continues)?;
-        Some(compat::job::encode(JobResult::Executed { count }, self.cx.config.id))
+    pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<Input> {
+        let completed_count = self.host.run_local(should_continue)?;
+        Some(compat::job::encode(JobResult::Executed { count: completed_count }, self.cx.config.id))
     }
 
     /// Lends the state machine to the work of the pending task.
@@ -51,16 +52,16 @@ impl Core<'_> {
         self.host.lend(task)
     }
 
-    /// Has a task carried out at the state of the last applied entry: at once, or by the executor.
-    pub(super) fn schedule_next(&mut self, kind: TaskKind) {
+    /// Runs a task at the state of the last applied entry: at once, or as the executor's next task.
+    pub(super) fn run_or_schedule(&mut self, kind: TaskKind) {
         if self.cx.driver.runs_executor {
             self.state.executor.next = Some(kind);
         } else {
-            self.complete(kind, 1, Duration::ZERO);
+            self.complete_task(kind, 1, Duration::ZERO);
         }
     }
 
-    /// Has a read-only call answered: at once, or by the executor.
+    /// Answers a read-only call at once, or queues it for the executor.
     pub(super) fn call_read_only(&mut self, id: RequestId, call: ReadOnlyCall) {
         if self.cx.driver.runs_executor {
             self.state.executor.push(self.cx.now, id, call);
@@ -71,9 +72,11 @@ impl Core<'_> {
 
     /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
-        let has_entries = !self.cx.lacks_state && self.state.executor.track_backlog(&self.cx);
+        let has_entries =
+            if self.cx.lacks_state { false } else { self.state.executor.track_backlog(&self.cx) };
         self.answer_renewals();
-        if self.state.executor.kind().is_some() {
+        let is_executor_busy = self.state.executor.kind().is_some();
+        if is_executor_busy {
             return;
         }
         let Some(mut kind) = self.choose_task(has_entries) else { return };
@@ -81,9 +84,9 @@ impl Core<'_> {
             return;
         }
         // No change of the policy is applied during a task.
-        if let TaskKind::ReadOnly(queued) = &mut kind {
-            queued.retain(|queued| self.permit_read_only_call(queued.id, &queued.call));
-            if queued.is_empty() {
+        if let TaskKind::ReadOnly(calls) = &mut kind {
+            calls.retain(|queued_call| self.permit_read_only_call(queued_call.id, &queued_call.call));
+            if calls.is_empty() {
                 return;
             }
         }
@@ -105,7 +108,7 @@ impl Core<'_> {
         self.state.executor.choose(has_entries, capacity)
     }
 
-    /// Returns the number of read-only calls that the next task may have. Those for a database wait instead of being rejected.
+    /// Returns the number of read-only calls that the next task may have. Calls for a database wait instead of being rejected.
     fn read_only_call_capacity(&self) -> usize {
         if !self.cx.is_on_disk {
             usize::MAX
@@ -125,11 +128,12 @@ impl Core<'_> {
         }
         let Some(raft) = &cx.raft else { return };
         let lookahead = &mut state.executor.lookahead;
-        for entry in raft.applicable_after(lookahead.resume(cx.applied), ENTRIES_MAX, ENTRY_BYTES_MAX) {
-            let content = entry.command().map_or(&[][..], |content| content);
-            if lookahead.read(cx.cluster_state.session_table(), entry.at.index, content) {
-                let renewed = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
-                state.proposals.answer_proposal(cx, entry.at, Some(renewed));
+        for entry in raft.applicable_after(lookahead.resume(cx.applied), TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
+            let command: &[u8] = entry.command().map(Bytes::as_ref).unwrap_or_default();
+            let is_renewal = lookahead.read(cx.cluster_state.session_table(), entry.at.index, command);
+            if is_renewal {
+                let outcome = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
+                state.proposals.answer_proposal(cx, entry.at, Some(outcome));
             }
         }
     }
@@ -152,19 +156,19 @@ impl Core<'_> {
     }
 
     fn next_entries(&self, count: usize) -> Vec<Entry> {
-        let read = |raft: &raft::Raft| raft.applicable_after(self.cx.applied, count, ENTRY_BYTES_MAX);
-        self.cx.raft.as_ref().map(read).unwrap_or_default()
+        let Some(raft) = &self.cx.raft else { return Vec::new() };
+        raft.applicable_after(self.cx.applied, count, TASK_BYTES_MAX)
     }
 
     fn task(&self) -> Option<ExecutorTask> {
         Some(match self.state.executor.kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
-                entries: split_at_timers(self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX))),
+                entries: split_at_timers(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
                 watched: self.state.waiting_queries.watched(self.cx.applied),
             },
-            TaskKind::ReadOnly(queued) => ExecutorTask::ReadOnly {
-                read_only_calls: queued.iter().map(|queued| queued.call.clone()).collect(),
+            TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
+                read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),
                 context: self.query_context(),
                 services: self.query_services(),
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
@@ -187,48 +191,60 @@ impl Core<'_> {
     }
 
     /// Continues after the executor has carried out this many entries or read-only calls of its task.
-    pub(super) fn handle_executed(&mut self, count: usize) {
+    pub(super) fn handle_executed(&mut self, completed_count: usize) {
         let Some((kind, elapsed)) = self.state.executor.end(self.cx.now) else { return };
         self.host.take_back();
-        self.complete(kind, count, elapsed);
+        self.complete_task(kind, completed_count, elapsed);
         self.host.drop_unused_results();
     }
 
-    fn complete(&mut self, kind: TaskKind, count: usize, elapsed: Duration) {
+    fn complete_task(&mut self, kind: TaskKind, completed_count: usize, elapsed: Duration) {
         match kind {
             TaskKind::Apply => {
-                let before = self.cx.stats.applied;
-                self.cx.count_work(count);
-                self.apply_committed(self.next_entries(count.min(ENTRIES_MAX)));
-                self.state.proposals.throttle.on_applied(&self.cx, self.cx.stats.applied - before, elapsed);
+                let commands_before = self.cx.stats.applied;
+                self.cx.count_work(completed_count);
+                self.apply_committed(self.next_entries(completed_count.min(TASK_ENTRIES_MAX)));
+                let command_count = self.cx.stats.applied - commands_before;
+                self.state.proposals.throttle.on_applied(&self.cx, command_count, elapsed);
             }
-            TaskKind::ReadOnly(queued) => {
-                let mut queued = queued.into_iter();
-                for QueuedCall { id, call, .. } in queued.by_ref().take(count) {
+            TaskKind::ReadOnly(calls) => {
+                let mut calls = calls.into_iter();
+                for QueuedCall { id, call, .. } in calls.by_ref().take(completed_count) {
                     self.answer_read_only_call(id, call);
                 }
-                self.state.executor.push_back_unanswered(queued);
+                self.state.executor.push_back_unanswered(calls);
             }
             TaskKind::HashState => self.hash_state_at_mark(),
             TaskKind::Audit => {
-                let copy = self.host.freeze();
-                let rows = self.host.take_row_hasher();
-                self.state.audits.begin(&mut self.cx, copy, rows);
+                let frozen_copy = self.host.freeze();
+                let row_hasher = self.host.take_row_hasher();
+                self.state.audits.begin(&mut self.cx, frozen_copy, row_hasher);
             }
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
             TaskKind::Freeze => {
                 // The copy came too late, and may be the last owner of a large state. A replay has none, but needs the same job.
-                let copy = self.host.take_copy();
-                self.cx.discard(u64::MAX, copy);
+                let frozen_copy = self.host.take_copy();
+                let unknown_length = u64::MAX;
+                self.cx.discard(unknown_length, frozen_copy);
             }
             TaskKind::Restore => self.restore_received(None),
         }
     }
 
-    /// Rejects the read-only calls that have waited too long, or all of them if the node has halted.
-    pub(in crate::node) fn abandon_read_only_calls(&mut self, is_halted: bool) {
+    /// Rejects the read-only calls that have waited too long.
+    pub(in crate::node) fn reject_overdue_read_only_calls(&mut self) {
+        self.reject_read_only_calls(&Rejection::Busy);
+    }
+
+    /// Rejects all read-only calls, because the node halts.
+    pub(in crate::node) fn reject_all_read_only_calls(&mut self) {
+        self.reject_read_only_calls(&Rejection::Halted);
+    }
+
+    fn reject_read_only_calls(&mut self, rejection: &Rejection) {
+        let is_halted = *rejection == Rejection::Halted;
         while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
-            let reply = self.cx.reject(if is_halted { Rejection::Halted } else { Rejection::Busy });
+            let reply = self.cx.reject(rejection.clone());
             self.state.proposals.answer(&mut self.cx, id, reply);
         }
     }
@@ -239,6 +255,7 @@ impl Core<'_> {
 fn split_at_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|command| is_timer(command));
     let begins_with_timer = entries.first().is_some_and(is_timer_entry);
-    entries.truncate(entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count());
+    let run_length = entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count();
+    entries.truncate(run_length);
     entries
 }

@@ -12,17 +12,17 @@ impl Core<'_> {
     pub(in crate::node) fn handle_local(&mut self, input: LocalInput) {
         let Core { cx, state, .. } = self;
         match input {
-            LocalInput::Link { name, state: link } => self.handle_link(name, link),
+            LocalInput::Link { name, state: link_state } => self.handle_link(name, link_state),
             LocalInput::Unreachable(node) => {
                 cx.stats.unreachable += 1;
                 self.handle_unreachable(node);
             }
             LocalInput::Gossip(input) => self.handle_gossip(input),
-            LocalInput::WallClock(wall) => {
-                state.replica_host.on_wall_clock(cx.now, wall);
-                state.gossip.on_wall_clock(cx, wall);
+            LocalInput::WallClock(wall_clock) => {
+                state.replica_host.on_wall_clock(cx.now, wall_clock);
+                state.gossip.on_wall_clock(cx, wall_clock);
             }
-            LocalInput::Leave => state.each(|part| part.handle_leave(cx)),
+            LocalInput::Leave => state.for_each_part(|part| part.handle_leave(cx)),
             LocalInput::Sender(sender) => cx.access.sender = Some(sender),
             LocalInput::PeerLineage(lineage) => state.lineages.announced_lineage = lineage,
             LocalInput::Store(result) => self.handle_store_result(result),
@@ -37,26 +37,26 @@ impl Core<'_> {
             StoreResult::Read { reader: Reader::Replicas(id), batches } => {
                 state.replica_host.handle_read(id, batches)
             }
-            StoreResult::Read { reader: Reader::Repair(number), batches } => {
-                state.repair.handle_read(cx, number, batches)
+            StoreResult::Read { reader: Reader::Repair(read_number), batches } => {
+                state.repair.handle_read(cx, read_number, batches)
             }
             StoreResult::ReadFailed { reader: Reader::Replicas(id), reason } => {
                 if let Some((partition, offset)) = state.replica_host.handle_unreadable(id) {
                     state.repair.handle_damage(cx, partition, offset, reason);
                 }
             }
-            StoreResult::ReadFailed { reader: Reader::Repair(number), reason } => {
-                state.repair.handle_unreadable(cx, number, reason);
+            StoreResult::ReadFailed { reader: Reader::Repair(read_number), reason } => {
+                state.repair.handle_unreadable(cx, read_number, reason);
             }
-            StoreResult::SnapshotSaved => self.snapshot_saved(),
+            StoreResult::SnapshotSaved => self.handle_snapshot_saved(),
             StoreResult::SnapshotFailed { reason } => {
                 if let Err(halt) = state.snapshots.handle_failed(cx, reason) {
                     self.halt(halt);
                 }
             }
-            StoreResult::Upkeep(result) if state.space.is_measuring() => self.handle_measured(&result),
+            StoreResult::Upkeep(result) if state.space.is_measuring() => self.handle_space_measured(&result),
             StoreResult::Upkeep(result) => {
-                if matches!(&result, UpkeepResult::Scrubbed(found) if found.is_snapshot_damaged) {
+                if matches!(&result, UpkeepResult::Scrubbed(findings) if findings.is_snapshot_damaged) {
                     state.snapshots.repair(cx);
                 }
                 let wants_snapshot = state.repair.handle_result(cx, result);
@@ -64,18 +64,18 @@ impl Core<'_> {
                     self.request_snapshot();
                 }
             }
-            StoreResult::SpaceFreed => state.each(|part| part.handle_space_freed(cx)),
+            StoreResult::SpaceFreed => state.for_each_part(|part| part.handle_space_freed(cx)),
         }
     }
 
     pub(in crate::node) fn handle_job_result(&mut self, result: JobResult) {
         let Core { cx, state, .. } = self;
         match result {
-            JobResult::SnapshotBuilt(bytes) => self.snapshot_built(bytes),
+            JobResult::SnapshotBuilt(bytes) => self.handle_snapshot_built(bytes),
             JobResult::Executed { count } => self.handle_executed(count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
             JobResult::Audited(digest) => self.handle_audited(digest),
-            JobResult::DatabaseMaintained(round) => self.handle_maintained(round.as_deref()),
+            JobResult::DatabaseMaintained(round) => self.handle_database_maintained(round.as_deref()),
             JobResult::DatabaseUnreadable { reader, reason } => {
                 self.handle_unreadable_database(reader, reason)
             }

@@ -13,8 +13,8 @@ impl Core<'_> {
     pub(in crate::node) fn review_leadership(&mut self) {
         if self.state.leadership.is_due(&self.cx) {
             let fitness = self.measure_fitness();
-            let queued = self.state.proposals.throttle.len();
-            self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued);
+            let queued_commands = self.state.proposals.throttle.len();
+            self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued_commands);
             if self.accepts_only_deletions() {
                 self.report_command_limit();
             }
@@ -24,8 +24,9 @@ impl Core<'_> {
     /// Log and database -> leader: names the length of the longest command for which a full disk has space.
     fn report_command_limit(&mut self) {
         let Core { cx, state, .. } = self;
-        let limit =
-            state.snapshots.command_limit().into_iter().chain(cx.database.resources.command_limit).min();
+        let log_limit = state.snapshots.command_limit();
+        let database_limit = cx.database.resources.command_limit;
+        let limit = [log_limit, database_limit].into_iter().flatten().min();
         if let Some(leader) = cx.leader()
             && !cx.leads()
             && cx.can_send()
@@ -57,13 +58,15 @@ impl Core<'_> {
     fn measure_fitness(&self) -> Fitness {
         let Core { cx, state, .. } = self;
         let command_time = state.proposals.throttle.cost();
-        let backlog = saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
-        // A node that gets no entries has no backlog.
+        let unapplied_entry_count =
+            saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
+        // A follower that receives no entries has nothing to apply, but lags nonetheless.
         let log_lag =
             if state.readiness.is_lagging_follower(cx) { cx.election_timeout() } else { Duration::ZERO };
+        let backlog_time = command_time.saturating_mul(unapplied_entry_count);
         Fitness {
             obstacle: self.obstacle(),
-            lag: state.executor.own_lag(cx).max(command_time.saturating_mul(backlog)).max(log_lag),
+            lag: state.executor.own_lag(cx).max(backlog_time).max(log_lag),
             command_time,
             sync_time: state.diagnosis.sync_time(cx),
             ..Fitness::default()

@@ -32,10 +32,10 @@ impl Core<'_> {
         // An outdated directory may list a member that has moved or left.
         let has_applied_log =
             cx.lacks_state || cx.indexes().is_some_and(|indexes| cx.applied >= indexes.commit);
-        let is_current =
-            state.readiness.check_caught_up(cx).is_ok() || (cx.leader().is_none() && has_applied_log);
+        let cannot_learn_more = cx.leader().is_none() && has_applied_log;
+        let is_current = state.readiness.check_caught_up(cx).is_ok() || cannot_learn_more;
         if let Some(superseded) = state.sightings.review(cx, is_current) {
-            self.stop_for(superseded);
+            self.halt_as_superseded(superseded);
         }
     }
 
@@ -46,7 +46,7 @@ impl Core<'_> {
     }
 
     /// Halts for a later generation. The driver learns of it when the reason is durable.
-    fn stop_for(&mut self, superseded: Superseded) {
+    fn halt_as_superseded(&mut self, superseded: Superseded) {
         announce_superseded(&mut self.cx, superseded.by);
         self.cx.gate.append_final_mark(marks::of_stop(&superseded));
         self.halt(Halt::Superseded(superseded));
@@ -59,7 +59,7 @@ impl Core<'_> {
             return;
         }
         if let StoreResult::Written(id) = result {
-            self.cx.gate.written(*id);
+            self.cx.gate.confirm_written(*id);
             self.flush();
         } else if matches!(result, StoreResult::WriteFailed { .. }) {
             self.cx.gate.abandon_final_batch();

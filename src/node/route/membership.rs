@@ -34,7 +34,7 @@ impl Core<'_> {
     /// Formation -> gate: makes a formation state durable before peers learn of it. A new member's first snapshot is
     /// written in the same batch.
     fn record_formation_state(&mut self, formation_state: FormationState) {
-        let birth = match &formation_state {
+        let first_raft_state = match &formation_state {
             FormationState::Formed(voters) => {
                 Some(gate::first_state_of_new_cluster(self.initial_snapshot(voters)))
             }
@@ -47,7 +47,7 @@ impl Core<'_> {
             | FormationState::Damaged
             | FormationState::Removed => None,
         };
-        self.cx.gate.record(formation_state, birth);
+        self.cx.gate.add_formation_state(formation_state, first_raft_state);
     }
 
     /// Formation -> gate -> peers.
@@ -69,8 +69,8 @@ impl Core<'_> {
                 self.cx.event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {
-                if let Some(first) = self.state.snapshots.first_state.take() {
-                    self.start_raft(first).expect("what a leader sent contradicts nothing");
+                if let Some(first_state) = self.state.snapshots.first_state.take() {
+                    self.start_raft(first_state).expect("what a leader sent contradicts nothing");
                     self.cx.event(Event::TakenIn);
                 }
             }
@@ -101,41 +101,46 @@ impl Core<'_> {
     pub(super) fn take_join_step(
         &mut self,
         from: NodeId,
-        listing: Listing,
-        life: Life,
-        proves: Option<CallId>,
+        member_record: Listing,
+        log_state: Life,
+        answered_challenge: Option<CallId>,
     ) {
         let Core { cx, state, .. } = self;
-        if !handle_announce(cx, from, &listing) {
+        let is_leader = handle_announce(cx, from, &member_record);
+        if !is_leader {
             return;
         }
-        let token = listing.token;
+        let token = member_record.token;
         if let Err(refusal) = state.other_clusters.check_joining(cx, from, token) {
             return cx.notify(from, token, Notice::Refused(refusal));
         }
+        // `None` until a joining node has said which state machine it runs.
         let compatibility = if cx.is_member(from) {
             Some(Ok(()))
         } else {
             state.binary_versions.check_joiner_binary(cx, from)
         };
-        match next_join_step(cx, &state.tracker, from, &listing, life, compatibility) {
+        match next_join_step(cx, &state.tracker, from, &member_record, log_state, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
-            JoinStep::List(listing) => record_listing(cx, from, listing),
-            JoinStep::Suspend if state.join.has_proved(from, proves) => suspend(cx, from, listing.address),
+            JoinStep::List(member_record) => record_listing(cx, from, member_record),
+            JoinStep::Suspend if state.join.has_proved(from, answered_challenge) => {
+                suspend(cx, from, member_record.address)
+            }
             JoinStep::Suspend => return state.join.challenge(cx, from, token),
             JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                if !state.transfers.begin_first(cx, from) {
+                let has_begun = state.transfers.begin_first(cx, from);
+                if !has_begun {
                     self.want_snapshot();
                 }
             }
             JoinStep::HandOver => state.tracker.hand_over_to_best(cx),
         }
-        // A node whose disk was damaged again must not begin with what is sent to the disk before.
-        let is_listed = self.cx.member_record(from).is_some_and(|listed| listed.token == token);
-        let begins = if is_listed { self.state.transfers.admission_of(from) } else { None };
-        self.cx.notify(from, token, Notice::Noted { begins });
+        // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
+        let is_listed = self.cx.member_record(from).is_some_and(|record| record.token == token);
+        let first_snapshot_index = if is_listed { self.state.transfers.admission_of(from) } else { None };
+        self.cx.notify(from, token, Notice::Noted { begins: first_snapshot_index });
     }
 
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.
@@ -146,7 +151,7 @@ impl Core<'_> {
                 self.cx.notify_removed(node);
             }
         }
-        self.state.each(|part| part.handle_membership(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_membership(&mut self.cx));
         self.cx.event(Event::Membership(membership));
     }
 

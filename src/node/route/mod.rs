@@ -1,5 +1,7 @@
 //! Routes messages and outputs between the protocols and parts of a node, with one function for each edge.
 //!
+//! A comment such as "Raft -> parts" names the source and the destination of an edge.
+//!
 //! Every output of an inner protocol and every message from a peer passes through this module. It is the only module
 //! that changes more than one part: a part returns the work for another part, and the edge's function passes it on.
 
@@ -42,21 +44,25 @@ impl Core<'_> {
         self.install_restored();
         let is_behind = self.state.executor.is_behind(&self.cx);
         let is_leaving = self.state.leaving.is_closed();
-        let timers = self.state.lease_timer.timers_in_flight(&self.cx);
-        self.state.proposals.release_held(&mut self.cx, timers, is_behind, is_leaving);
+        let timers_in_flight = self.state.lease_timer.timers_in_flight(&self.cx);
+        self.state.proposals.release_held(&mut self.cx, timers_in_flight, is_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Command(command))
         };
         self.state.proposals.propose_queued(&mut self.cx, authorize);
         self.state.lease_timer.fire_due_timers(&mut self.cx, &self.state.proposals.throttle);
         self.state.forwards.send(&mut self.cx);
-        self.begin_reads();
+        self.begin_read_round();
         while let Some(output) = self.cx.formation.poll() {
             self.route_formation(output);
         }
         self.route_log();
         // Replicas may propose changes to the log of this node, so the log has to be processed again.
-        while self.halted.is_none() && self.route_replicas() {
+        while self.halted.is_none() {
+            let may_have_proposed = self.route_replicas();
+            if !may_have_proposed {
+                break;
+            }
             self.route_log();
         }
         self.route_gossip();
@@ -76,20 +82,23 @@ impl Core<'_> {
     fn route_log(&mut self) {
         // A node that has halted applies no more entries: it may not understand them.
         while self.halted.is_none() {
-            match self.cx.raft.as_mut().and_then(Machine::poll) {
-                Some(output) => self.route_raft(output),
-                None if self.bypass_executor() => {}
-                None => break,
+            if let Some(output) = self.cx.raft.as_mut().and_then(Machine::poll) {
+                self.route_raft(output);
+                continue;
+            }
+            let has_applied_entry = self.bypass_executor();
+            if !has_applied_entry {
+                break;
             }
         }
     }
 
-    /// Raft -> parts: passes on a change of role, term or leader at once, if there was one since `before`.
+    /// Raft -> parts: passes on a change of role, term or leader at once, if there was one since `soft_state_before`.
     ///
-    /// A driver passes many inputs before it drains the node. Those after the electing vote find a leader, so the parts must
+    /// A driver passes many inputs before it drains the node. The inputs after the deciding vote reach a leader, so the parts must
     /// already know of the election: cluster time, for example, begins to run there.
-    pub(super) fn route_soft_state(&mut self, before: Option<raft::SoftState>) {
-        if self.cx.soft_state() == before {
+    pub(super) fn route_soft_state(&mut self, soft_state_before: Option<raft::SoftState>) {
+        if self.cx.soft_state() == soft_state_before {
             return;
         }
         while self.halted.is_none()
@@ -104,10 +113,10 @@ impl Core<'_> {
         if self.cx.gate.is_due()
             && let Some(replicas) = &mut self.state.replica_host.replicas
         {
-            let (committed, marks) = replicas.close_batch();
-            self.cx.gate.close_logs(committed, marks);
+            let (commit_offsets, marks) = replicas.close_batch();
+            self.cx.gate.add_commit_offsets(commit_offsets, marks);
         }
-        if let Some(batch) = self.cx.gate.flush() {
+        if let Some(batch) = self.cx.gate.take_due_batch() {
             self.cx.stats.writes += 1;
             self.cx.gate.write_started_at = Some(self.cx.now);
             self.cx.outputs.push_back(Output::Write(batch));
@@ -123,8 +132,8 @@ impl Core<'_> {
             raft::Output::Persist(persist) => {
                 state.time_keeper.on_persist(cx, &persist);
                 state.snapshots.on_persist(&persist);
-                if let Some(durable) = cx.gate.persist(persist) {
-                    cx.handle_raft(raft::Input::Persisted(durable));
+                if let Some(ready_number) = cx.gate.persist(persist) {
+                    cx.handle_raft(raft::Input::Persisted(ready_number));
                 }
             }
             raft::Output::Send { message, after } => {
@@ -133,24 +142,27 @@ impl Core<'_> {
                     return;
                 }
                 // A response without an index promises nothing. It tells a stale leader of this node's term.
-                if cx.lacks_state
-                    && matches!(message.body, raft::Body::AppendAccepted { index, .. } if index.value() > 0)
-                {
+                let acknowledges_entries =
+                    matches!(message.body, raft::Body::AppendAccepted { index, .. } if index.value() > 0);
+                if cx.lacks_state && acknowledges_entries {
                     return;
                 }
                 let to = Peer::Node(message.to);
                 cx.send_when_durable(to, PeerMessage::Raft(message), after);
             }
             raft::Output::SendSnapshot { to } => {
-                if !state.transfers.begin(cx, to) {
+                let has_begun = state.transfers.begin(cx, to);
+                if !has_begun {
                     self.want_snapshot();
                 }
             }
             raft::Output::Commit(entries) => self.apply_committed(entries),
-            raft::Output::Appended { first, ids } => state.proposals.on_appended(cx, first, ids),
+            raft::Output::Appended { first: first_index, ids } => {
+                state.proposals.on_appended(cx, first_index, ids)
+            }
             raft::Output::Declined { ids, reason } => state.proposals.decline(cx, &ids, reason),
-            raft::Output::ReadAt { round, index } => self.end_reads(round, Some(index)),
-            raft::Output::ReadLost { round } => self.end_reads(round, None),
+            raft::Output::ReadAt { round, index } => self.end_read_round(round, Some(index)),
+            raft::Output::ReadLost { round } => self.end_read_round(round, None),
             raft::Output::Standing(soft_state) => self.on_soft_state_change(soft_state),
             raft::Output::Membership(membership) => self.on_membership_change(membership),
             raft::Output::Refused { from, refusal } => {
@@ -168,19 +180,19 @@ impl Core<'_> {
 
     /// Raft -> parts: handles a change of role, term or leader.
     fn on_soft_state_change(&mut self, soft_state: raft::SoftState) {
-        self.state.each(|part| part.handle_leader_lost(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
         if soft_state.role == Role::Leader {
             self.cx.stats.elections_won += 1;
         } else {
-            self.state.each(|part| part.handle_not_leading(&mut self.cx));
+            self.state.for_each_part(|part| part.handle_not_leading(&mut self.cx));
         }
-        self.state.each(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
+        self.state.for_each_part(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
         self.publish_audit();
         self.cx.event(Event::Standing(soft_state));
     }
 
     /// Reads -> raft: asks a majority to confirm the queued reads.
-    fn begin_reads(&mut self) {
+    fn begin_read_round(&mut self) {
         if let Some(round) = self.state.reads.begin_round(&mut self.cx) {
             self.state.registrations.raise_level_for_leases(&mut self.cx);
             self.cx.handle_raft(raft::Input::ReadIndex(round));
@@ -188,9 +200,10 @@ impl Core<'_> {
     }
 
     /// Raft or the leader -> reads: ends a round, and begins the next one.
-    fn end_reads(&mut self, round: u64, index: Option<LogIndex>) {
-        if self.state.reads.end_round(&mut self.cx, round, index) {
-            self.begin_reads();
+    fn end_read_round(&mut self, round: u64, index: Option<LogIndex>) {
+        let was_current_round = self.state.reads.end_round(&mut self.cx, round, index);
+        if was_current_round {
+            self.begin_read_round();
         }
     }
 
@@ -249,20 +262,21 @@ impl Core<'_> {
     }
 
     /// Link -> formation: reports which node answers at an address, according to its certificate.
-    pub(super) fn handle_link(&mut self, name: PeerName, state: LinkState) {
-        if !self.cx.links.set_state(&name, state.clone()) {
+    pub(super) fn handle_link(&mut self, address: PeerName, link_state: LinkState) {
+        let link_exists = self.cx.links.set_state(&address, link_state.clone());
+        if !link_exists {
             return;
         }
-        match state {
+        match link_state {
             // A former member may belong to a running cluster, which must not take this node for one of its own.
             LinkState::Up { node }
-                if self.cx.was_removed(node) && !self.cx.needed_links().contains(&name) =>
+                if self.cx.was_removed(node) && !self.cx.needed_addresses().contains(&address) =>
             {
-                self.state.lineages.on_connected(&mut self.cx, &name);
+                self.state.lineages.on_connected(&mut self.cx, &address);
             }
             LinkState::Up { node } => {
                 if node != self.cx.config.id {
-                    self.state.lineages.on_connected(&mut self.cx, &name);
+                    self.state.lineages.on_connected(&mut self.cx, &address);
                     // Parts of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.binary_versions.introduce_to(&mut self.cx, node);
@@ -270,9 +284,9 @@ impl Core<'_> {
                     self.state.lease_timer.announce_time_soon(&self.cx);
                     self.state.join.on_connected(&self.cx);
                 }
-                self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
+                self.cx.formation.handle(self.cx.now, formation::Input::Identified { name: address, node });
             }
-            LinkState::Down { .. } => self.cx.formation.note_unreached(self.cx.now, &name),
+            LinkState::Down { .. } => self.cx.formation.note_unreached(self.cx.now, &address),
         }
         // A node that is connected here needs no second link, and one that is disconnected may need another one.
         self.cx.update_links();
@@ -317,8 +331,8 @@ impl Core<'_> {
                 cx.event(Event::MessageDenied { from })
             }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),
-            PeerMessage::Announce { listing, life, proves } => {
-                self.take_join_step(from, listing, life, proves)
+            PeerMessage::Announce { listing: member_record, life: log_state, proves: answered_challenge } => {
+                self.take_join_step(from, member_record, log_state, answered_challenge)
             }
             PeerMessage::Notice { to, token, notice } if is_addressed_to_this_node(cx, to, token) => {
                 self.handle_notice(from, notice)
@@ -344,7 +358,7 @@ impl Core<'_> {
             PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
             PeerMessage::Sighting(sighting) => state.sightings.handle_report(cx, from, *sighting),
-            PeerMessage::Superseded(by) => state.sightings.on_peer_halted(cx, from, by),
+            PeerMessage::Superseded(later_lineage) => state.sightings.on_peer_halted(cx, from, later_lineage),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
             }
@@ -354,7 +368,7 @@ impl Core<'_> {
                 }
             }
             PeerMessage::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
-            PeerMessage::Snapshot(message) => self.handle_transfer(from, message),
+            PeerMessage::Snapshot(message) => self.handle_snapshot_message(from, message),
             PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
             PeerMessage::ReadIndex(call) => state.reads.queue_for(cx, from, call),
             PeerMessage::ReadIndexAt { call, index } => self.handle_read_index(from, call, index),
@@ -381,8 +395,9 @@ impl Core<'_> {
 
     /// Handles a read index, if the leader has sent it to this process.
     fn handle_read_index(&mut self, from: NodeId, call: CallId, index: Option<LogIndex>) {
-        if call == self.cx.call_id(call.number) && self.cx.leader() == Some(from) {
-            self.end_reads(call.number, index);
+        let is_own_call = call == self.cx.call_id(call.number);
+        if is_own_call && self.cx.leader() == Some(from) {
+            self.end_read_round(call.number, index);
         }
     }
 
@@ -433,8 +448,12 @@ impl Core<'_> {
                 self.state.leadership.reach.record_response(&self.cx, from);
             }
             let is_append = matches!(message.body, raft::Body::Append { .. });
-            let needs_state = is_append || message.body == raft::Body::TimeoutNow;
-            let is_dropped = (is_append && self.is_replacing_state()) || (needs_state && self.cx.lacks_state);
+            let is_dropped = if is_append {
+                self.is_replacing_state() || self.cx.lacks_state
+            } else {
+                // A node without its state must not take over the leadership.
+                message.body == raft::Body::TimeoutNow && self.cx.lacks_state
+            };
             if !is_dropped {
                 self.cx.handle_raft(raft::Input::Message { from, message });
             }
@@ -443,20 +462,20 @@ impl Core<'_> {
 
     /// Driver or SWIM -> parts and raft: stops waiting for answers of an unreachable node.
     pub(super) fn handle_unreachable(&mut self, node: NodeId) {
-        self.state.each(|part| part.handle_unreachable(&mut self.cx, node));
+        self.state.for_each_part(|part| part.handle_unreachable(&mut self.cx, node));
         self.cx.handle_raft(raft::Input::Unreachable(node));
     }
 
     /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
     pub(super) fn handle_written(&mut self, id: WriteId) {
-        let released = self.cx.gate.written(id);
+        let released = self.cx.gate.confirm_written(id);
         self.state.diagnosis.record_write(&self.cx);
         self.cx.gate.write_started_at = None;
         self.state.gossip.on_batch_durable(&mut self.cx);
-        if let Some(number) = released.ready {
-            self.cx.handle_raft(raft::Input::Persisted(number));
+        if let Some(ready_number) = released.ready {
+            self.cx.handle_raft(raft::Input::Persisted(ready_number));
         }
-        self.records_written(released.marks);
+        self.handle_records_written(released.marks);
         for outbound in released.outbound_messages {
             self.cx.send(outbound);
         }
@@ -476,7 +495,7 @@ impl Core<'_> {
     ///
     /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
     /// is needed, so the bytes of records count towards the next snapshot.
-    fn records_written(&mut self, marks: Marks) {
+    fn handle_records_written(&mut self, marks: Marks) {
         let Some(replicas) = &mut self.state.replica_host.replicas else { return };
         let bytes = to_u64(marks.bytes());
         replicas.written(marks);

@@ -36,12 +36,12 @@ impl Core<'_> {
     }
 
     /// Store -> replicas, snapshots and controller: passes on a measurement of the space.
-    pub(super) fn handle_measured(&mut self, result: &UpkeepResult) {
+    pub(super) fn handle_space_measured(&mut self, result: &UpkeepResult) {
         let Core { cx, state, .. } = self;
         let space = if let UpkeepResult::Measured(space) = result { Some(space) } else { None };
-        let limit = state.space.handle_result(space);
+        let log_bytes_max = state.space.handle_result(space);
         if let Some(replicas) = &mut state.replica_host.replicas {
-            replicas.limit_total(limit);
+            replicas.limit_total(log_bytes_max);
         }
         if let Some(shortage) = space.and_then(|space| space.shortage) {
             state.replica_host.handle_full(shortage.missing_bytes);
@@ -70,7 +70,7 @@ impl Core<'_> {
         }
     }
 
-    /// Space, replicas and repair -> controller: responds to its query, unless that waits for a measurement.
+    /// Space, replicas and repair -> controller: responds to the disk query, unless the response waits for a measurement.
     fn report_disk(&mut self) {
         let Core { cx, state, .. } = self;
         let Some(replicas) = &state.replica_host.replicas else { return };
@@ -86,7 +86,7 @@ impl Core<'_> {
     /// Appends a change of a replication factor. The reply follows when it is applied.
     pub(super) fn change_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
         let Core { cx, state, .. } = self;
-        if cx.soft_state().is_none_or(|soft_state| soft_state.leader != Some(cx.config.id)) {
+        if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader());
         }
         let is_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
@@ -96,6 +96,7 @@ impl Core<'_> {
         {
             return cx.reject_request(id, Rejection::Busy);
         }
+        // The grants of a topic are the same for all of its partitions.
         let partition = PartitionId { topic: change.topic, number: 0 };
         if let Err(PartitionRequestError::Denied(reason)) =
             check_records(cx, sender, TopicAccess::Manage, partition)
@@ -103,19 +104,20 @@ impl Core<'_> {
             return cx.reject_request(id, Rejection::Denied(reason));
         }
         if let Err(refusal) = cx.metadata().check_factor(change) {
-            let is_older =
+            let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
-            let reply = cx.reject_metadata_change(refusal, is_older || cx.may_create(change.topic));
+            let reply = cx.reject_metadata_change(refusal, is_version_ahead || cx.may_create(change.topic));
             return cx.reply(id, reply);
         }
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
     }
 
-    /// Reports that such a change was applied. Clients cannot replay it, so they fetch the metadata again.
+    /// Reports that the change of a replication factor was applied. Clients cannot replay it, so they fetch the metadata again.
     pub(super) fn on_factor_change(&mut self, change: FactorChange) {
         let Core { cx, state, .. } = self;
-        cx.count_work(cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len()));
+        let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
+        cx.count_work(partition_count);
         state.watchers.restart(cx);
         state.controller_host.on_factor_change(cx);
         cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });

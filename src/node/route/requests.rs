@@ -56,25 +56,25 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match state.readiness.current_until(cx) {
             None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
-            Some(until) if after >= state.watchers.last_change_index() => {
-                state.watchers.watch(cx, id, after, until)
+            Some(current_until) if after >= state.watchers.last_change_index() => {
+                state.watchers.watch(cx, id, after, current_until)
             }
-            Some(_) | None => self.queue_read(id, ReadRequest::MetadataChanges { after }),
+            Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after }),
         }
     }
 
     /// Serves a request whose sender has the rank for it.
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
-        let query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
+        let state_query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
         let Core { cx, state, .. } = self;
         match request {
             RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
-            RemoteRequest::Query(bytes) => self.handle_query(id, query(sender, bytes)),
-            RemoteRequest::QueryStale(bytes) => self.queue_read(id, query(sender, bytes)),
+            RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, state_query(sender, bytes)),
+            RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, state_query(sender, bytes)),
             RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.reject_request(id, Rejection::Busy),
-            RemoteRequest::Metadata => self.handle_query(id, ReadRequest::Metadata),
+            RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
             RemoteRequest::Explain { node } => state.controller_host.explain(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
@@ -94,12 +94,12 @@ impl Core<'_> {
                 state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
             RemoteRequest::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
-            RemoteRequest::Status => self.queue_read(id, ReadRequest::Status),
+            RemoteRequest::Status => self.queue_local_read(id, ReadRequest::Status),
             RemoteRequest::WriteFlight => {
                 cx.reject_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
             RemoteRequest::Entries { from, limit } => {
-                self.queue_read(id, ReadRequest::Entries { from, limit })
+                self.queue_local_read(id, ReadRequest::Entries { from, limit })
             }
             RemoteRequest::Node(request) => self.serve_node_request(id, &sender, request),
             RemoteRequest::Unknown => cx.reply(id, cx.node_reply(&NodeReply::Empty)),
@@ -112,8 +112,8 @@ impl Core<'_> {
         let reply = match request {
             NodeRequest::Health => self.health_reply(),
             NodeRequest::Lineage => self.cx.node_reply(&NodeReply::Lineage(self.cx.cluster_state.lineage())),
-            NodeRequest::ScrubRate(rate) => {
-                self.state.repair.set_scrub_rate(self.cx.now, rate);
+            NodeRequest::ScrubRate(bytes_per_second) => {
+                self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
                 self.cx.node_reply(&NodeReply::Empty)
             }
             NodeRequest::Priority(priority) => {
@@ -126,10 +126,10 @@ impl Core<'_> {
                 self.health_reply()
             }
             NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
-            NodeRequest::Policy => return self.handle_query(id, ReadRequest::Policy),
+            NodeRequest::Policy => return self.queue_linearizable_read(id, ReadRequest::Policy),
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
-            NodeRequest::VirtualNodes => return self.handle_query(id, ReadRequest::VirtualNodes),
+            NodeRequest::VirtualNodes => return self.queue_linearizable_read(id, ReadRequest::VirtualNodes),
             NodeRequest::Moves => self.state.controller_host.list_moves(&mut self.cx),
             NodeRequest::SetFactor(change) => return self.change_factor(id, sender, change),
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
@@ -142,8 +142,8 @@ impl Core<'_> {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);
             }
             NodeRequest::Enroll(request) => {
-                let active = self.state.tracker.active_members(&self.cx);
-                answer_enrollment(&mut self.cx, &active, request)
+                let active_members = self.state.tracker.active_members(&self.cx);
+                answer_enrollment(&mut self.cx, &active_members, request)
             }
         };
         self.cx.reply(id, reply);
@@ -154,10 +154,11 @@ impl Core<'_> {
     }
 
     fn handle_proposal(&mut self, id: RequestId, submitted: Submitted) {
-        let rejection = match self.admit(&submitted.proposal) {
-            Ok(()) => return self.accept(id, submitted),
+        let rejection = match self.admit_proposal(&submitted.proposal) {
+            Ok(()) => return self.queue_proposal(id, submitted),
             Err(rejection) => rejection,
         };
+        // Only a command outside a session could be applied twice.
         let is_repeatable = !matches!(submitted.proposal, Proposal::Command(_));
         if is_repeatable
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
@@ -172,25 +173,27 @@ impl Core<'_> {
 
     /// Handles a proposal that another node has forwarded to the leader of `term`.
     pub(super) fn handle_forward(&mut self, from: NodeId, call: CallId, term: Term, submitted: Submitted) {
-        let leads = |soft_state: SoftState| soft_state.role == Role::Leader && soft_state.term == term;
-        if !self.cx.soft_state().is_some_and(leads) {
+        let is_leader_of_term =
+            |soft_state: SoftState| soft_state.role == Role::Leader && soft_state.term == term;
+        if !self.cx.soft_state().is_some_and(is_leader_of_term) {
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
-        if !self.state.forwards.is_new(term, from, call) {
+        let is_duplicate = !self.state.forwards.is_new(term, from, call);
+        if is_duplicate {
             return;
         }
         let id = self.state.proposals.assign_id(from, call);
         // Only a member can vouch for a caller. Without a name, it has checked the caller's rank itself.
-        let allowed = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
+        let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.event(Event::MessageDenied { from });
             Err(self.cx.not_leader())
         } else {
             let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
             check_sender(&self.cx, &sender, Rank::to_propose(&submitted.proposal))
         };
-        match allowed.and_then(|()| self.admit(&submitted.proposal)) {
-            Ok(()) => self.accept(id, submitted),
+        match authorization.and_then(|()| self.admit_proposal(&submitted.proposal)) {
+            Ok(()) => self.queue_proposal(id, submitted),
             Err(rejection) => {
                 let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
                 let reply = self.cx.reject(rejection);
@@ -200,7 +203,7 @@ impl Core<'_> {
     }
 
     /// Checks that this node is the leader and may append a proposal.
-    fn admit(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
+    fn admit_proposal(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
         let limits = self.cx.config.limits;
         let Some(soft_state) = self.cx.soft_state() else { return Err(Rejection::NotFormed) };
         if proposal.command().is_some_and(Bytes::is_empty) && !self.is_renewal(proposal) {
@@ -219,10 +222,9 @@ impl Core<'_> {
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
         }
-        let free = limits
-            .proposals_max
-            .saturating_sub(self.state.proposals.in_flight() + self.pending_growth_checks());
-        if !self.state.proposals.fairness.admit(self.cx.now, free, proposal) {
+        let pending_count = self.state.proposals.in_flight() + self.pending_growth_checks();
+        let free_slots = limits.proposals_max.saturating_sub(pending_count);
+        if !self.state.proposals.fairness.admit(self.cx.now, free_slots, proposal) {
             return Err(Rejection::Busy);
         }
         if proposal.command().is_some() && !self.state.binary_versions.knows_version(&self.cx) {
@@ -245,7 +247,7 @@ impl Core<'_> {
     }
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
-    fn accept(&mut self, id: RequestId, submitted: Submitted) {
+    fn queue_proposal(&mut self, id: RequestId, submitted: Submitted) {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) && has_command(&submitted.proposal) {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
@@ -256,14 +258,15 @@ impl Core<'_> {
     /// Continues with the answer of the state machine. The node may have lost its leadership meanwhile.
     pub(super) fn admit_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
-        let limit = self.state.snapshots.command_limit().into_iter().chain(self.cx.command_limit()).min();
+        let limits = [self.state.snapshots.command_limit(), self.cx.command_limit()];
+        let limit = limits.into_iter().flatten().min();
         let is_too_long = limit.is_some_and(|limit| to_u64(proposal.length()) > limit);
-        let grows = proposal.command().is_some_and(|command| self.host.grows(command));
-        let admitted = self.admit(proposal);
-        let rejection = if grows || is_too_long {
-            let is_handing_over = self.state.leadership.has_rival() || self.hands_over_full_store();
+        let grows_state = proposal.command().is_some_and(|command| self.host.grows(command));
+        let admission = self.admit_proposal(proposal);
+        let rejection = if grows_state || is_too_long {
+            let is_handing_over = self.state.leadership.has_rival() || self.is_handing_over_with_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
-        } else if let Err(rejection) = admitted {
+        } else if let Err(rejection) = admission {
             rejection
         } else {
             self.state.snapshots.charge(self.cx.last_index().next(), proposal.length());
@@ -274,14 +277,15 @@ impl Core<'_> {
     }
 
     /// Checks whether a leader with a full store is transferring the leadership. Its successor may have free space.
-    fn hands_over_full_store(&self) -> bool {
+    fn is_handing_over_with_full_store(&self) -> bool {
         self.state.snapshots.is_store_full()
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 
     /// Checks whether an empty command may renew its session. A follower leaves that to the leader.
     fn is_renewal(&self, proposal: &Proposal) -> bool {
-        let has_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.leads();
-        has_leases && matches!(proposal, Proposal::Once { .. })
+        let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.leads();
+        let is_in_session = matches!(proposal, Proposal::Once { .. });
+        may_have_leases && is_in_session
     }
 }

@@ -40,18 +40,19 @@ impl Core<'_> {
 
     /// Builds a snapshot as soon as possible, unless the last one covers every entry that this node has applied.
     pub(in crate::node) fn request_snapshot(&mut self) {
-        let latest = self.cx.snapshot.as_ref().map(|latest| latest.at.index);
-        if latest < Some(self.cx.applied) {
+        let has_later_entries =
+            self.cx.snapshot.as_ref().is_none_or(|snapshot| snapshot.at.index < self.cx.applied);
+        if has_later_entries {
             self.state.snapshots.retry_unreadable();
             self.want_snapshot();
         }
     }
 
     /// Message -> transfers. Reports a snapshot that is above the limit.
-    pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
+    pub(super) fn handle_snapshot_message(&mut self, from: NodeId, message: SnapshotMessage) {
         let Core { cx, state, .. } = self;
-        let excessive = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
-        if let Some((index, bytes)) = excessive
+        let oversized = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
+        if let Some((index, bytes)) = oversized
             && !state.snapshots.refuses(cx.now)
         {
             let limit = cx.config.limits.snapshot_state_bytes_max;
@@ -64,17 +65,17 @@ impl Core<'_> {
 
     /// Transfers -> snapshots: verifies and saves a snapshot that is received completely.
     pub(super) fn finish_incoming_snapshot(&mut self) {
-        let complete =
+        let complete_transfer =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
-        let Some((from, meta, parts)) = complete else { return };
+        let Some((from, meta, chunks)) = complete_transfer else { return };
         if self.cx.is_large(meta.length) {
             let decoder = self.inline_decoder();
             let rules = self.state.binary_versions.own.clone();
-            self.cx.jobs.begin_to_join(parts, meta.checksum, decoder, rules);
+            self.cx.jobs.begin_to_join(chunks, meta.checksum, decoder, rules);
             return self.state.snapshots.request_job(&mut self.cx, SnapshotTask::Joining(from, meta));
         }
-        let state = jobs::join(parts, meta.checksum);
-        self.state.snapshots.handle_joined(&mut self.cx, from, meta, state);
+        let encoded_state = jobs::join(chunks, meta.checksum);
+        self.state.snapshots.handle_joined(&mut self.cx, from, meta, encoded_state);
     }
 
     /// Returns the decoder of a state machine on this task. The executor needs none.
@@ -82,27 +83,28 @@ impl Core<'_> {
         if self.cx.driver.runs_executor {
             return None;
         }
-        catch_panic(|| self.host.get().decoder()).ok()?
+        catch_panic(|| self.host.get().decoder()).unwrap_or(None)
     }
 
-    /// Continues with the result of a job.
-    pub(in crate::node) fn snapshot_built(&mut self, state: Bytes) {
+    /// Continues with the state that a job has encoded or joined. It is empty if the job has failed.
+    pub(in crate::node) fn handle_snapshot_built(&mut self, encoded_state: Bytes) {
         let cx = &mut self.cx;
         let snapshots = &mut self.state.snapshots;
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
-                if state.is_empty() {
+                if encoded_state.is_empty() {
                     self.state.state_transfer.maintain_soon(cx);
                 } else {
-                    self.state.audits.record_length(cx, state.len());
+                    self.state.audits.record_length(cx, encoded_state.len());
                 }
-                snapshots.save_own(cx, Snapshot { at, membership, state })
+                snapshots.save_own(cx, Snapshot { at, membership, state: encoded_state })
             }
             Some(SnapshotTask::Joining(from, meta)) => {
-                snapshots.handle_joined(cx, from, meta, (!state.is_empty()).then_some(state))
+                let verified_state = if encoded_state.is_empty() { None } else { Some(encoded_state) };
+                snapshots.handle_joined(cx, from, meta, verified_state)
             }
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
-            other @ (Some(
+            other_task @ (Some(
                 SnapshotTask::Saving(_)
                 | SnapshotTask::Repairing(_)
                 | SnapshotTask::Receiving(..)
@@ -110,36 +112,41 @@ impl Core<'_> {
                 | SnapshotTask::Installing(..)
                 | SnapshotTask::Recording,
             )
-            | None) => snapshots.task = other,
+            | None) => snapshots.task = other_task,
         }
     }
 
     /// Continues with a snapshot that is saved: compacts the log with it, or restores the state from it.
-    pub(in crate::node) fn snapshot_saved(&mut self) {
+    pub(in crate::node) fn handle_snapshot_saved(&mut self) {
         match self.state.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => {
-                let running = self.state.tracker.active_members(&self.cx);
-                let progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
-                let mut needed: SortedMap<_, _> =
-                    progress.filter(|(node, _)| running.contains(node)).collect();
+                let active_members = self.state.tracker.active_members(&self.cx);
+                let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
+                let mut next_indexes: SortedMap<_, _> =
+                    follower_progress.filter(|(node, _)| active_members.contains(node)).collect();
                 // Raft does not know of the first snapshot of a joining node.
-                needed.extend(self.state.transfers.receivers().map(|(node, at)| (node, at.next())));
-                self.state.snapshots.compact_with(&mut self.cx, snapshot, &needed);
+                next_indexes.extend(
+                    self.state
+                        .transfers
+                        .receivers()
+                        .map(|(node, snapshot_index)| (node, snapshot_index.next())),
+                );
+                self.state.snapshots.compact_with(&mut self.cx, snapshot, &next_indexes);
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
-                let length = self.received_length();
-                let mut decoded = self.cx.jobs.take_restored();
+                let length = self.received_snapshot_length();
+                let mut decoded_snapshot = self.cx.jobs.take_restored();
                 if !self.cx.driver.runs_executor && self.may_restore() {
-                    self.restore_received(decoded.as_mut());
+                    self.restore_received(decoded_snapshot.as_mut());
                 }
-                self.cx.discard(length, decoded);
+                self.cx.discard(length, decoded_snapshot);
             }
             Some(SnapshotTask::Repairing(at)) => {
                 self.cx.event(Event::SnapshotRepaired { at });
                 self.consider_snapshot();
             }
-            unfinished @ (Some(
+            other_task @ (Some(
                 SnapshotTask::Building(..)
                 | SnapshotTask::Joining(..)
                 | SnapshotTask::Freeing
@@ -147,11 +154,11 @@ impl Core<'_> {
                 | SnapshotTask::Installing(..)
                 | SnapshotTask::Recording,
             )
-            | None) => self.state.snapshots.task = unfinished,
+            | None) => self.state.snapshots.task = other_task,
         }
     }
 
-    fn received_length(&self) -> usize {
+    fn received_snapshot_length(&self) -> usize {
         self.state.snapshots.saving().map_or(0, |snapshot| snapshot.state.len())
     }
 
@@ -180,20 +187,20 @@ impl Core<'_> {
             return false;
         };
         let (from, term) = self.effective_sender(*from, *term);
-        let mut admitted = self.admit_received(from, term, snapshot);
+        let mut admission = self.admit_received(from, term, snapshot);
         let snapshot = snapshot.clone();
-        if admitted == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
+        if admission == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
             raft.commit_snapshot(snapshot.at);
             if !self.has_durable_entry(snapshot.at) {
                 return false;
             }
-            admitted = Ok(());
+            admission = Ok(());
         }
-        match admitted {
+        match admission {
             Ok(()) => match self.state.binary_versions.check_snapshot(&snapshot) {
                 Ok(()) => return true,
-                Err(other) => self.halt(Halt::OtherRules(other)),
+                Err(mismatch) => self.halt(Halt::OtherRules(mismatch)),
             },
             Err(Refusal::SnapshotBehind) => send_transfer_done(&mut self.cx, from, term, &snapshot),
             Err(_) => {}
@@ -204,8 +211,8 @@ impl Core<'_> {
     }
 
     /// Returns whether the log has this entry, committed and durable.
-    fn has_durable_entry(&self, at: Position) -> bool {
-        self.cx.raft.as_ref().is_some_and(|raft| raft.applicable() >= at.index)
+    fn has_durable_entry(&self, position: Position) -> bool {
+        self.cx.raft.as_ref().is_some_and(|raft| raft.applicable() >= position.index)
     }
 
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
@@ -216,16 +223,16 @@ impl Core<'_> {
     }
 
     /// Replaces the state by that of the leader's snapshot, which a job may have decoded already.
-    pub(super) fn restore_received(&mut self, decoded: Option<&mut Restored>) {
+    pub(super) fn restore_received(&mut self, decoded_snapshot: Option<&mut Restored>) {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = self.state.snapshots.task.take() else {
             return;
         };
-        let before = self.cx.applied;
-        match self.replace_state(&snapshot, decoded) {
+        let applied_before = self.cx.applied;
+        match self.replace_state(&snapshot, decoded_snapshot) {
             Ok(()) => {
                 self.state.audits.record_length(&mut self.cx, snapshot.state.len());
                 self.on_restored(snapshot.at);
-                self.propagate_changes(before);
+                self.propagate_changes(applied_before);
                 let is_outdated = self.halt_if_outdated();
                 if !is_outdated && self.halted.is_none() {
                     self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
@@ -237,7 +244,7 @@ impl Core<'_> {
                 self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
             Err(RestoreFailure::Panic(panic)) => {
-                self.halt(Halt::StateMachineFailed(failure_in(&snapshot, panic.message)))
+                self.halt(Halt::StateMachineFailed(restore_failure(&snapshot, panic.message)))
             }
         }
         self.cx.discard(snapshot.state.len(), snapshot);
@@ -246,10 +253,10 @@ impl Core<'_> {
     fn replace_state(
         &mut self,
         snapshot: &Snapshot,
-        decoded: Option<&mut Restored>,
+        decoded_snapshot: Option<&mut Restored>,
     ) -> Result<(), RestoreFailure> {
-        if let Some((cluster_state, decoded)) = decoded
-            && self.host.exchange(decoded)?
+        if let Some((cluster_state, decoded_state)) = decoded_snapshot
+            && self.host.exchange(decoded_state)?
         {
             core::mem::swap(&mut self.cx.cluster_state, cluster_state);
             self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
@@ -258,11 +265,12 @@ impl Core<'_> {
         if self.inline_decoder().is_some() {
             jobs::count_decoding_effort(&snapshot.state);
         }
-        let cluster_state = self.host.restore(&snapshot.state, snapshot.at == raft::BIRTH)?;
-        let earlier = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
+        let is_initial_snapshot = snapshot.at == raft::BIRTH;
+        let cluster_state = self.host.restore(&snapshot.state, is_initial_snapshot)?;
+        let previous_cluster_state = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
         self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
         if self.cx.driver.runs_executor {
-            self.cx.discard(snapshot.state.len(), earlier);
+            self.cx.discard(snapshot.state.len(), previous_cluster_state);
         }
         Ok(())
     }
@@ -300,19 +308,19 @@ impl Core<'_> {
         self.state.reads.serve(&mut self.cx);
     }
 
-    fn on_restored(&mut self, at: Position) {
-        self.cx.applied = at.index;
-        self.state.each(|part| part.handle_restored(&mut self.cx));
+    fn on_restored(&mut self, position: Position) {
+        self.cx.applied = position.index;
+        self.state.for_each_part(|part| part.handle_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
             self.cx.event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
         }
     }
 
     /// Restores the state from the durable snapshot when the node starts.
-    pub(in crate::node) fn resume(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
+    pub(in crate::node) fn restore_at_start(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
         self.replace_state(&snapshot, None).map_err(|failure| match failure {
             RestoreFailure::Error(error) => StartError::Snapshot(error),
-            RestoreFailure::Panic(panic) => failure_in(&snapshot, panic.message).into(),
+            RestoreFailure::Panic(panic) => restore_failure(&snapshot, panic.message).into(),
         })?;
         self.on_restored(snapshot.at);
         self.state.audits.record_length(&mut self.cx, snapshot.state.len());
@@ -323,16 +331,17 @@ impl Core<'_> {
 
     /// Returns the first snapshot of a new cluster.
     pub(super) fn initial_snapshot(&self, voters: &formation::VoterSet) -> Snapshot {
-        let state = self.cx.cluster_state.snapshot(&self.host.initial_state());
+        let encoded_state = self.cx.cluster_state.snapshot(&self.host.initial_state());
         let membership = Membership::of_voters(voters.voters().iter().copied());
-        Snapshot { at: raft::BIRTH, membership, state }
+        Snapshot { at: raft::BIRTH, membership, state: encoded_state }
     }
 }
 
 /// Describes a panic while a snapshot was restored.
-fn failure_in(snapshot: &Snapshot, message: String) -> StateMachineFailure {
+fn restore_failure(snapshot: &Snapshot, message: String) -> StateMachineFailure {
     let rules = ClusterState::rules_in(&snapshot.state).unwrap_or_default();
     let index = snapshot.at.index;
+    // A snapshot that records no version has the first one.
     let version = rules.map_or(1, |rules| rules.version);
     StateMachineFailure { index, version, is_restoring: true, message }
 }

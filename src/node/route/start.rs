@@ -12,7 +12,7 @@ use crate::node::{Config, Durable, StartError, recovery, upgrades};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
 /// Checks the configuration and the durable state, and builds the parts. [`Core::recover`] follows.
-pub(in crate::node) fn parts(
+pub(in crate::node) fn build_parts(
     bootstrap_policy: Founding,
     config: Config,
     seed: Seed,
@@ -24,7 +24,7 @@ pub(in crate::node) fn parts(
     if let Some(gossip) = &config.gossip {
         gossip.swim_config(config.id, durable.boot, Vec::new()).validate()?;
     }
-    let boot = boot_after(durable, seed);
+    let boot = next_boot_id(durable, seed);
     if durable.standing == formation::FormationState::Removed {
         return Err(StartError::Removed);
     }
@@ -50,16 +50,18 @@ pub(in crate::node) fn parts(
 impl Core<'_> {
     /// Restores the snapshot of a member and starts its Raft, and checks the database of any node.
     pub(in crate::node) fn recover(&mut self, durable: Durable) -> Result<(), StartError> {
-        let is_alone = Core::is_only_voter(&self.cx.config, &durable);
+        let is_only_voter = Core::is_only_voter(&self.cx.config, &durable);
         if durable.standing == formation::FormationState::Damaged {
             self.cx.gate.begin_with(formation::FormationState::Damaged);
         }
-        if durable.standing.cluster().is_some() {
+        let is_member = durable.standing.cluster().is_some();
+        if is_member {
             let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
             let hard_state = durable.hard_state;
             let entries = durable.entries;
             // A cluster that has never had a leader is still new.
-            self.cx.bootstrapped_at = (snapshot.at == BIRTH && entries.is_empty()).then_some(self.cx.now);
+            let is_new_cluster = snapshot.at == BIRTH && entries.is_empty();
+            self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
             let recovered = Recovered { snapshot, hard_state, entries };
             let recovered = recovery::complete(
                 &mut self.cx,
@@ -67,7 +69,7 @@ impl Core<'_> {
                 &self.state.binary_versions.own,
                 recovered,
             )?;
-            self.resume(recovered.snapshot.clone())?;
+            self.restore_at_start(recovered.snapshot.clone())?;
             if let Some(outdated) = upgrades::features::outdated(&self.cx) {
                 return Err(outdated.into());
             }
@@ -75,7 +77,7 @@ impl Core<'_> {
             let raft = self.cx.raft.as_mut().expect("Raft has just started");
             raft.keep_earlier_promises();
         }
-        self.check_database(is_alone)?;
+        self.check_database(is_only_voter)?;
         self.read_first_deadline()?;
         self.state.join.update_links_and_announcements(&mut self.cx);
         Ok(())
@@ -85,14 +87,15 @@ impl Core<'_> {
         self.host.forget_initial_state();
         self.cx.access.read(&recovered.entries);
         self.state.sightings.read(&recovered.entries);
-        self.cx.gate.log_end = recovered.entries.last().map_or(recovered.snapshot.at, |last| last.at);
+        self.cx.gate.log_end =
+            recovered.entries.last().map_or(recovered.snapshot.at, |last_entry| last_entry.at);
         let Context { config, boot, seed, now, raft, driver, .. } = &mut self.cx;
         let raft =
             raft.insert(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
         if driver.runs_executor {
             raft.enable_caller_reads();
         }
-        self.state.each(|part| part.handle_raft_started(&mut self.cx));
+        self.state.for_each_part(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
     }
 }
@@ -104,14 +107,14 @@ fn start_formation(
     seed: Seed,
     now: Instant,
 ) -> Result<Formation, StartError> {
+    // A node that may not bootstrap abandons a bootstrap that an earlier process has begun.
     let has_stale_pledge = bootstrap_policy == Founding::Never && formation_state.is_bootstrapping();
     let formation_state = if has_stale_pledge { formation::FormationState::Fresh } else { formation_state };
     let address = config.address.clone();
     let peers = config.peers.clone();
-    if bootstrap_policy != Founding::Unrestricted
-        && formation_state == formation::FormationState::Fresh
-        && peers.is_empty()
-    {
+    let is_fresh = formation_state == formation::FormationState::Fresh;
+    let may_bootstrap_when_fresh = bootstrap_policy == Founding::Unrestricted;
+    if is_fresh && !may_bootstrap_when_fresh && peers.is_empty() {
         return Err(StartError::NoFoundingRecord);
     }
     let formation = Formation::start(config.id, address, peers, formation_state, seed, now)
@@ -123,9 +126,10 @@ fn start_formation(
 
 /// Returns the boot number of this start. A node that has lost its boot numbers draws one that no earlier start can
 /// have used, because boot numbers identify its reads and calls for ever.
-fn boot_after(durable: &Durable, seed: Seed) -> BootId {
+fn next_boot_id(durable: &Durable, seed: Seed) -> BootId {
     let is_damaged = durable.standing == formation::FormationState::Damaged;
-    if is_damaged && durable.boot == BootId::default() {
+    let has_boot_number = durable.boot != BootId::default();
+    if is_damaged && !has_boot_number {
         // The number is between 2⁶¹ and 2⁶², which counting never reaches, and which leaves space to count on.
         return BootId::new((seed.stream("boot after damage", 0).draw() >> 2) | (1 << 61));
     }

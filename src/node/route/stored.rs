@@ -17,25 +17,27 @@ impl Core<'_> {
         let Some(snapshot) = &durable.snapshot else {
             return durable.standing.is_bootstrapping() && config.peers.is_empty();
         };
-        let members =
-            durable.entries.iter().fold(snapshot.membership.clone(), |members, entry| match &entry.content {
-                Content::Change(change) => members.after(change, entry.at.term).unwrap_or(members),
-                Content::Command(_) => members,
-            });
-        members.members().filter(|member| members.is_voter(*member)).eq([config.id])
+        let mut membership = snapshot.membership.clone();
+        for entry in &durable.entries {
+            if let Content::Change(change) = &entry.content {
+                membership = membership.after(change, entry.at.term).unwrap_or(membership);
+            }
+        }
+        let voters = membership.members().filter(|member| membership.is_voter(*member));
+        voters.eq([config.id])
     }
 
     /// Checks the database of a node that starts. It may lack the state only if another node can lead.
-    pub(in crate::node) fn check_database(&mut self, is_alone: bool) -> Result<(), StartError> {
+    pub(in crate::node) fn check_database(&mut self, is_only_voter: bool) -> Result<(), StartError> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
         self.state.state_transfer.record_checkpoint(&self.cx);
         let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
         let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
-        if is_alone && let Some(gap) = round.report.gap {
+        if is_only_voter && let Some(gap) = round.report.gap {
             return Err(DatabaseError::Gap(gap).into());
         }
-        self.handle_maintained(Some(&round));
+        self.handle_database_maintained(Some(&round));
         Ok(())
     }
 
@@ -43,25 +45,29 @@ impl Core<'_> {
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
         let Core { cx, state, .. } = self;
         match message {
-            StateMessage::Request(number, request) => {
-                state.state_transfer.handle_request(cx, from, number, request)
+            StateMessage::Request(request_number, request) => {
+                state.state_transfer.handle_request(cx, from, request_number, request)
             }
-            StateMessage::Chunk(number, chunk) => state.state_transfer.handle_chunk(cx, from, number, chunk),
-            StateMessage::WantsSnapshot(index) => self.send_snapshot_from(from, index),
+            StateMessage::Chunk(request_number, chunk) => {
+                state.state_transfer.handle_chunk(cx, from, request_number, chunk)
+            }
+            StateMessage::WantsSnapshot(index) => self.send_snapshot_at_or_after(from, index),
         }
     }
 
     /// Sends a member a snapshot at or after an index, or builds one for its next request.
-    fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
+    fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
-        if !cx.leads() || !cx.is_member(to) || state.transfers.receivers().any(|(node, _)| node == to) {
+        let is_receiving = state.transfers.receivers().any(|(node, _)| node == to);
+        if !cx.leads() || !cx.is_member(to) || is_receiving {
             return;
         }
         if cx.applied < index {
             return state.state_transfer.commit_copy(cx, index);
         }
-        let is_recent = cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= index);
-        if !is_recent || !state.transfers.begin(cx, to) {
+        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
+        let has_begun = if is_recent { state.transfers.begin(cx, to) } else { false };
+        if !has_begun {
             self.want_snapshot();
         }
     }
@@ -73,13 +79,15 @@ impl Core<'_> {
         cx.event(Event::DatabaseUnreadable { reader, reason });
         match reader {
             DatabaseReader::Audit => _ = state.audits.end(cx, None),
+            // An empty chunk means that there is none.
             DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}
         }
     }
 
-    pub(super) fn handle_maintained(&mut self, round: Option<&Round>) {
-        let before = self.obstacle();
+    /// Continues after a round of maintenance on the database. `None` means that its job could not run.
+    pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
+        let obstacle_before = self.obstacle();
         let limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
@@ -90,11 +98,13 @@ impl Core<'_> {
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
         let round = if self.is_replacing_state() { None } else { round };
-        if self.state.state_transfer.end_round(&mut self.cx, round) {
-            self.cx.timer = self.cx.timer.into_iter().chain(report.deadline.map(ClusterTime::reaching)).min();
+        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, round);
+        if has_regained_state {
+            let database_deadline = report.deadline.map(ClusterTime::reaching);
+            self.cx.timer = [self.cx.timer, database_deadline].into_iter().flatten().min();
             self.state.audits.record_row_bytes(&self.cx, report.size);
         }
-        if self.obstacle() != before || self.cx.database.resources.command_limit != limit_before {
+        if self.obstacle() != obstacle_before || self.cx.database.resources.command_limit != limit_before {
             self.state.leadership.review_soon(&self.cx);
         }
         if report.wants_snapshot && self.state.snapshots.task.is_none() {

@@ -46,7 +46,7 @@ pub struct Config {
 }
 
 /// Largest factor by which a heartbeat interval is multiplied.
-const BEATS_MAX: u32 = 1000;
+const HEARTBEAT_FACTOR_MAX: u32 = 1000;
 
 /// Maximum payload of one message in bytes. It is half the frame limit, which leaves room for the message's own fields
 /// and for one more item.
@@ -77,7 +77,8 @@ impl Config {
     pub fn validate(&self) -> Result<(), StartError> {
         let config = self.clone().checked()?;
         if let Some(gossip) = &config.gossip {
-            gossip.swim_config(config.id, BootId::default().next(), Vec::new()).validate()?;
+            let first_boot = BootId::default().next();
+            gossip.swim_config(config.id, first_boot, Vec::new()).validate()?;
         }
         Ok(())
     }
@@ -91,28 +92,36 @@ impl Config {
         self.timing.validate()?;
         self.flow.validate()?;
         self.limits.validate()?;
-        self.limits = self.limits.within_messages();
+        self.limits = self.limits.clamp_to_message_size();
         if let Some(partitioning) = &mut self.partitioning {
             partitioning.validate()?;
-            partitioning.replicas = within_messages(partitioning.replicas);
+            partitioning.replicas = clamp_to_message_size(partitioning.replicas);
         }
         Ok(self)
     }
 }
 
-fn above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError> {
-    let zero = settings.iter().find(|(_, value)| *value == 0);
-    zero.map_or(Ok(()), |(name, _)| Err(LimitError::Zero(name)))
+fn check_above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError> {
+    for &(name, value) in settings {
+        if value == 0 {
+            return Err(LimitError::Zero(name));
+        }
+    }
+    Ok(())
 }
 
-fn long_enough(settings: &[(&'static str, Duration)]) -> Result<(), LimitError> {
-    let short = settings.iter().find(|(_, time)| *time < TIME_MIN);
-    short.map_or(Ok(()), |(name, found)| Err(LimitError::TooShort { name, found: *found }))
+fn check_long_enough(settings: &[(&'static str, Duration)]) -> Result<(), LimitError> {
+    for &(name, duration) in settings {
+        if duration < TIME_MIN {
+            return Err(LimitError::TooShort { name, found: duration });
+        }
+    }
+    Ok(())
 }
 
 /// Lowers the limits that exceed the size of a message. A batch must also fit into the write buffer, or its producer
 /// would wait for ever.
-fn within_messages(settings: replicas::Settings) -> replicas::Settings {
+fn clamp_to_message_size(settings: replicas::Settings) -> replicas::Settings {
     let batch_bytes_max =
         settings.batch_bytes_max.min(settings.unwritten_bytes_max).min(MESSAGE_BYTES_MAX / 2);
     replicas::Settings {
@@ -148,22 +157,25 @@ impl Partitioning {
         if self.weight == 0 {
             return Err(SettingsError::Weightless.into());
         }
-        if let Some(rack) = self.rack.as_ref().filter(|rack| rack.len() > RACK_BYTES_MAX) {
+        if let Some(rack) = &self.rack
+            && rack.len() > RACK_BYTES_MAX
+        {
             return Err(LimitError::LongRack(rack.len()).into());
         }
         let controller::Settings { beat_interval, fence_delay, .. } = self.settings;
-        if beat_interval.checked_mul(BEATS_MAX).is_none() {
+        let could_overflow = beat_interval.checked_mul(HEARTBEAT_FACTOR_MAX).is_none();
+        if could_overflow {
             return Err(SettingsError::TooHasty { fence_delay, beat_interval }.into());
         }
         self.settings.validate()?;
         let replicas::Settings { replica, wait_max, unwritten_bytes_max, waiting_max, .. } = self.replicas;
-        long_enough(&[
+        check_long_enough(&[
             ("beat_interval", beat_interval),
             ("wait_max", wait_max),
             ("lag_max", replica.lag_max),
             ("proposal_timeout", replica.proposal_timeout),
         ])?;
-        above_zero(&[("unwritten_bytes_max", unwritten_bytes_max), ("waiting_max", waiting_max)])?;
+        check_above_zero(&[("unwritten_bytes_max", unwritten_bytes_max), ("waiting_max", waiting_max)])?;
         Ok(())
     }
 }
@@ -281,14 +293,14 @@ impl Limits {
     }
 
     fn validate(&self) -> Result<(), LimitError> {
-        above_zero(&[
+        check_above_zero(&[
             ("proposals_max", self.proposals_max),
             ("reads_max", self.reads_max),
             ("reads_bytes_max", self.reads_bytes_max),
         ])
     }
 
-    fn within_messages(self) -> Limits {
+    fn clamp_to_message_size(self) -> Limits {
         let message_bytes_max = to_u64(MESSAGE_BYTES_MAX);
         Limits {
             command_bytes_max: self.command_bytes_max.min(MESSAGE_BYTES_MAX),

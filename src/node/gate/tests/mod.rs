@@ -35,8 +35,8 @@ fn outbound(to: u64) -> OutboundMessage {
 
 fn open_gate() -> Gate {
     let mut gate = Gate::start(BootId::new(1));
-    assert_eq!(gate.flush().unwrap().boot, Some(BootId::new(1)));
-    gate.written(WriteId::new(1));
+    assert_eq!(gate.take_due_batch().unwrap().boot, Some(BootId::new(1)));
+    gate.confirm_written(WriteId::new(1));
     gate
 }
 
@@ -45,9 +45,9 @@ fn no_message_is_sent_before_boot_number_is_durable() {
     let mut gate = Gate::start(BootId::new(1));
     assert_eq!(gate.send_when_durable(outbound(2), None), None);
     assert_eq!(gate.send_when_commit_is_durable(outbound(4)), None);
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     assert_eq!(gate.send_when_durable(outbound(3), None), None);
-    assert_eq!(gate.written(batch.id).outbound_messages, [outbound(2), outbound(4), outbound(3)]);
+    assert_eq!(gate.confirm_written(batch.id).outbound_messages, [outbound(2), outbound(4), outbound(3)]);
     assert_eq!(gate.send_when_durable(outbound(2), None), Some(outbound(2)));
 }
 
@@ -55,13 +55,13 @@ fn no_message_is_sent_before_boot_number_is_durable() {
 fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
     let mut gate = open_gate();
     assert_eq!(gate.persist(persist(1, 2)), None);
-    let first = gate.flush().unwrap();
+    let first = gate.take_due_batch().unwrap();
     assert_eq!(gate.persist(persist(2, 3)), None);
-    assert_eq!(gate.flush(), None, "one batch is in flight at a time");
+    assert_eq!(gate.take_due_batch(), None, "one batch is in flight at a time");
     assert_eq!(gate.send_when_durable(outbound(2), Some(number(2))), None);
-    assert_eq!(gate.written(first.id).outbound_messages, []);
-    let second = gate.flush().unwrap();
-    assert_eq!(gate.written(second.id).outbound_messages, [outbound(2)]);
+    assert_eq!(gate.confirm_written(first.id).outbound_messages, []);
+    let second = gate.take_due_batch().unwrap();
+    assert_eq!(gate.confirm_written(second.id).outbound_messages, [outbound(2)]);
 }
 
 #[test]
@@ -69,23 +69,23 @@ fn message_depending_on_commit_index_forces_a_write() {
     let mut gate = open_gate();
     assert_eq!(gate.send_when_commit_is_durable(outbound(2)), Some(outbound(2)));
     assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
-    assert_eq!(gate.flush(), None, "nothing needs it");
+    assert_eq!(gate.take_due_batch(), None, "nothing needs it");
     assert_eq!(gate.send_when_commit_is_durable(outbound(2)), None);
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.hard_state.map(|hard_state| hard_state.commit), Some(LogIndex::new(5)));
     assert_eq!(gate.send_when_commit_is_durable(outbound(3)), None, "it is not on the disk yet");
-    assert_eq!(gate.written(batch.id).outbound_messages, [outbound(2), outbound(3)]);
+    assert_eq!(gate.confirm_written(batch.id).outbound_messages, [outbound(2), outbound(3)]);
 }
 
 #[test]
 fn a_ready_that_writes_nothing_waits_for_those_before_it() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     let empty = Persist { number: number(2), ..Persist::default() };
     assert_eq!(gate.persist(empty), None);
     assert_eq!(gate.send_when_durable(outbound(2), Some(number(2))), None, "the ack of a repeated append");
-    let released = gate.written(batch.id);
+    let released = gate.confirm_written(batch.id);
     assert_eq!((released.ready, released.outbound_messages), (Some(number(2)), vec![outbound(2)]));
 }
 
@@ -93,9 +93,9 @@ fn a_ready_that_writes_nothing_waits_for_those_before_it() {
 fn commit_index_alone_is_deferred_to_next_write() {
     let mut gate = open_gate();
     assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
-    assert_eq!(gate.flush(), None);
+    assert_eq!(gate.take_due_batch(), None);
     gate.persist(persist(2, 6));
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.hard_state.unwrap().commit, LogIndex::new(5));
 }
 
@@ -103,13 +103,13 @@ fn commit_index_alone_is_deferred_to_next_write() {
 fn writes_arriving_during_a_write_are_coalesced_into_one_batch() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
-    let first = gate.flush().unwrap();
+    let first = gate.take_due_batch().unwrap();
     gate.persist(persist(2, 3));
     gate.persist(persist(3, 4));
-    gate.written(first.id);
-    let second = gate.flush().unwrap();
+    gate.confirm_written(first.id);
+    let second = gate.take_due_batch().unwrap();
     assert_eq!(second.entries.iter().map(|entry| entry.at.index.value()).collect::<Vec<_>>(), [3, 4]);
-    assert_eq!(gate.written(second.id).ready, Some(number(3)));
+    assert_eq!(gate.confirm_written(second.id).ready, Some(number(3)));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn conflicting_entries_truncate_the_open_batch() {
     gate.persist(persist(1, 2));
     gate.persist(persist(2, 3));
     gate.persist(persist(3, 2));
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.entries.iter().map(|entry| entry.at.index.value()).collect::<Vec<_>>(), [2]);
 }
 
@@ -134,12 +134,12 @@ fn held_acknowledgments_are_coalesced_into_the_last() {
     };
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
-    let batch = gate.flush().unwrap();
+    let batch = gate.take_due_batch().unwrap();
     let sent = [accepted(2, 2, 3), outbound(2), accepted(2, 2, 4), accepted(3, 3, 2), accepted(3, 3, 5)];
     for message in sent {
         assert_eq!(gate.send_when_durable(message, Some(number(1))), None);
     }
-    let left = gate.written(batch.id).outbound_messages;
+    let left = gate.confirm_written(batch.id).outbound_messages;
     assert_eq!(left, [outbound(2), accepted(2, 2, 4), accepted(3, 3, 5)]);
 }
 
@@ -147,22 +147,22 @@ fn held_acknowledgments_are_coalesced_into_the_last() {
 fn held_messages_are_released_in_order() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
-    let first = gate.flush().unwrap();
+    let first = gate.take_due_batch().unwrap();
     gate.persist(persist(2, 3));
     gate.send_when_durable(outbound(2), Some(number(2)));
     // It could leave with the first batch, but not ahead of what was said before it.
     gate.send_when_durable(outbound(3), Some(number(1)));
-    assert_eq!(gate.written(first.id).outbound_messages, []);
-    let second = gate.flush().unwrap();
-    assert_eq!(gate.written(second.id).outbound_messages, [outbound(2), outbound(3)]);
+    assert_eq!(gate.confirm_written(first.id).outbound_messages, []);
+    let second = gate.take_due_batch().unwrap();
+    assert_eq!(gate.confirm_written(second.id).outbound_messages, [outbound(2), outbound(3)]);
 }
 
 #[test]
 #[should_panic(expected = "batches become durable in order")]
 fn confirming_the_wrong_batch_panics() {
     let mut gate = Gate::start(BootId::new(1));
-    gate.flush();
-    gate.written(WriteId::new(7));
+    gate.take_due_batch();
+    gate.confirm_written(WriteId::new(7));
 }
 
 #[test]

@@ -81,14 +81,14 @@ impl Fixture {
             Operation::Depart => self.send_when_durable(self.readies.len()),
             Operation::DepartFreely => self.send_when_durable(0),
             Operation::Flush => {
-                let Some(batch) = self.gate.flush() else { return };
+                let Some(batch) = self.gate.take_due_batch() else { return };
                 assert_eq!((self.in_flight, batch.id), (None, self.last_taken.next()));
                 self.in_flight = Some(batch.id);
                 self.last_taken = batch.id;
             }
             Operation::Written => {
                 let Some(id) = self.in_flight.take() else { return };
-                let released = self.gate.written(id);
+                let released = self.gate.confirm_written(id);
                 self.durable = Some(id);
                 if let Some(ready) = released.ready {
                     let named = |known: &usize| number(to_u64(*known)) == ready;
@@ -143,7 +143,7 @@ fn gate_releases_no_message_early_and_all_eventually_in_any_event_order() {
             stand.operate(operation);
         }
         assert!(stand.waiting.is_empty(), "{:?} wait for ever in order {sequence}", stand.waiting);
-        assert_eq!(stand.gate.held(), 0);
+        assert_eq!(stand.gate.held_count(), 0);
         assert_eq!(
             stand.released,
             stand.readies.len(),

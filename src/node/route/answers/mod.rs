@@ -24,18 +24,18 @@ const ANSWER_BATCH_MAX: usize = 64;
 const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 impl Core<'_> {
-    pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: ReadRequest) {
-        if self.state.verdict.is_outvoted(&self.cx) && matches!(query, ReadRequest::State(..)) {
+    pub(in crate::node) fn queue_linearizable_read(&mut self, id: RequestId, request: ReadRequest) {
+        if self.state.verdict.is_outvoted(&self.cx) && matches!(request, ReadRequest::State(..)) {
             return self.cx.reject_request(id, Rejection::Unconfirmed);
         }
-        match self.admit_read(&query) {
-            Ok(()) => self.state.reads.queue(id, query),
+        match self.admit_read(&request) {
+            Ok(()) => self.state.reads.queue(id, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Queues a request that this node can answer from its current state, or rejects it if too many wait.
-    pub(super) fn queue_read(&mut self, id: RequestId, request: ReadRequest) {
+    pub(super) fn queue_local_read(&mut self, id: RequestId, request: ReadRequest) {
         match self.admit_read(&request) {
             Ok(()) => self.cx.replies.push(id, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
@@ -55,7 +55,7 @@ impl Core<'_> {
         if self.cx.raft.is_none() && !matches!(request, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
-        if self.state.state_transfer.progress().is_some() && matches!(request, ReadRequest::State(..)) {
+        if self.is_fetching_state() && matches!(request, ReadRequest::State(..)) {
             return Err(Rejection::Busy);
         }
         if !self.cx.replies.has_capacity(request, self.read_backlog(), &self.cx.config.limits) {
@@ -64,14 +64,21 @@ impl Core<'_> {
         Ok(())
     }
 
+    fn is_fetching_state(&self) -> bool {
+        self.state.state_transfer.progress().is_some()
+    }
+
     /// Returns the size of all read-only requests that are pending, without the queries that wait for a change.
     fn read_backlog(&self) -> Backlog {
         let State { reads, metadata_cache, executor, .. } = &self.state;
-        let queued = self.cx.replies.backlog();
-        let executing = executor.waiting();
+        let queued_backlog = self.cx.replies.backlog();
+        let executor_backlog = executor.waiting();
         Backlog {
-            requests: reads.waiting() + metadata_cache.readers.len() + queued.requests + executing.requests,
-            bytes: reads.waiting_bytes() + queued.bytes + executing.bytes,
+            requests: reads.waiting()
+                + metadata_cache.readers.len()
+                + queued_backlog.requests
+                + executor_backlog.requests,
+            bytes: reads.waiting_bytes() + queued_backlog.bytes + executor_backlog.bytes,
         }
     }
 
@@ -82,7 +89,8 @@ impl Core<'_> {
     pub(in crate::node) fn answer_queued_reads(&mut self) {
         let bytes_limit = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
         for _ in 0..ANSWER_BATCH_MAX {
-            if !self.answer_next() || self.cx.replies.reply_bytes >= bytes_limit {
+            let has_answered = self.answer_next();
+            if !has_answered || self.cx.replies.reply_bytes >= bytes_limit {
                 return;
             }
         }
@@ -108,13 +116,14 @@ impl Core<'_> {
             ReadRequest::Metadata => {
                 let State { metadata_cache, watchers, .. } = &mut self.state;
                 let Some(state) = metadata_cache.encoded(&self.cx, watchers, id) else {
+                    // The cache replies when a job has encoded the metadata.
                     return true;
                 };
                 Reply::Metadata { applied: self.cx.applied, state }
             }
             ReadRequest::MetadataChanges { after } => self.state.watchers.changes_after(&mut self.cx, after),
             ReadRequest::Status => Reply::Status(Box::new(self.status())),
-            ReadRequest::Entries { from, limit } => self.entries(from, limit),
+            ReadRequest::Entries { from, limit } => self.entries_reply(from, limit),
             ReadRequest::Answered(reply) => *reply,
         };
         self.send_answer(id, reply);
@@ -122,7 +131,9 @@ impl Core<'_> {
     }
 
     fn send_answer(&mut self, id: RequestId, reply: Reply) {
-        self.cx.replies.reply_bytes = self.cx.replies.reply_bytes.saturating_add(reply.bulk().max(1));
+        // An empty reply counts, too, so that a turn always ends.
+        let payload_bytes = reply.bulk().max(1);
+        self.cx.replies.reply_bytes = self.cx.replies.reply_bytes.saturating_add(payload_bytes);
         self.cx.reply(id, reply);
     }
 
@@ -134,10 +145,10 @@ impl Core<'_> {
             return false;
         }
         let limits = &self.cx.config.limits;
-        let queued = self.cx.replies.repeated.backlog;
-        let executing = self.state.executor.repeated.backlog;
-        queued.requests + executing.requests < limits.reads_max.div_ceil(2)
-            && queued.bytes + executing.bytes <= limits.reads_bytes_max / 2
+        let queued_backlog = self.cx.replies.repeated.backlog;
+        let executor_backlog = self.state.executor.repeated.backlog;
+        queued_backlog.requests + executor_backlog.requests < limits.reads_max.div_ceil(2)
+            && queued_backlog.bytes + executor_backlog.bytes <= limits.reads_bytes_max / 2
     }
 
     /// Queues the queries that wait no longer, until this turn has reached its limit.
@@ -145,7 +156,7 @@ impl Core<'_> {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
         {
-            if self.state.state_transfer.progress().is_some() || self.state.verdict.is_outvoted(&self.cx) {
+            if self.is_fetching_state() || self.state.verdict.is_outvoted(&self.cx) {
                 self.cx.reject_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));
@@ -158,7 +169,8 @@ impl Core<'_> {
         if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
             self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
         } else {
-            self.queue_read(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
+            // A query that has seen an index is a repetition, which does not wait again.
+            self.queue_local_read(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
         }
     }
 
@@ -198,7 +210,7 @@ impl Core<'_> {
             QueryOutcome::Waits(prefix) => {
                 return self.hold_query(id, query, prefix);
             }
-            QueryOutcome::Later(frozen) => return self.begin_frozen_query(id, frozen),
+            QueryOutcome::Later(frozen_copy) => return self.begin_frozen_query(id, frozen_copy),
             QueryOutcome::Panicked(panic) => self.reject_panicked(panic.message),
         };
         self.send_answer(id, reply);
@@ -211,19 +223,20 @@ impl Core<'_> {
     }
 
     /// Hands a query on a frozen copy to the driver.
-    fn begin_frozen_query(&mut self, id: RequestId, frozen: Frozen) {
+    fn begin_frozen_query(&mut self, id: RequestId, frozen_copy: Frozen) {
         let job = self.state.executor.next_frozen();
-        let not_run = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
-        if !self.state.executor.begin_frozen(job, id, self.cx.applied) {
+        let not_run_result = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
+        let is_admitted = self.state.executor.begin_frozen(job, id, self.cx.applied);
+        if !is_admitted {
             // Dropping a copy takes as long as making it, and runs the application's code.
-            self.cx.jobs.background.push_back(Work::on_copy(not_run.clone(), move || {
-                drop(frozen);
-                not_run
+            self.cx.jobs.background.push_back(Work::on_copy(not_run_result.clone(), move || {
+                drop(frozen_copy);
+                not_run_result
             }));
             return self.cx.reject_request(id, Rejection::Busy);
         }
-        self.cx.jobs.background.push_back(Work::on_copy(not_run, move || {
-            let outcome = match catch_panic(|| frozen.try_write()) {
+        self.cx.jobs.background.push_back(Work::on_copy(not_run_result, move || {
+            let outcome = match catch_panic(|| frozen_copy.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
                 Ok(Err(error)) => FrozenOutcome::Failed(error.message),
                 Err(panic) => FrozenOutcome::Panicked(panic.message),
@@ -251,7 +264,7 @@ impl Core<'_> {
         self.send_answer(id, reply);
     }
 
-    fn entries(&self, from: LogIndex, limit: u32) -> Reply {
+    fn entries_reply(&self, from: LogIndex, limit: u32) -> Reply {
         let limit = to_usize(limit);
         let raft = self.cx.raft.as_ref().expect("the request is not admitted before Raft starts");
         // At least one entry is returned, or a reader would never get past a large one.
