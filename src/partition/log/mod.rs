@@ -61,6 +61,7 @@ pub struct Read {
 /// Equality compares only the logs, and ignores the disk space.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Logs<T> {
+    #[serde(rename = "all")]
     by_partition: SortedMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
