@@ -80,7 +80,9 @@ pub enum WireError {
         found: u16,
     },
     /// The body was changed after the sender computed its checksum.
-    #[error("the checksum of a frame of kind {kind} does not match: {found:#010x}, not {expected:#010x}")]
+    #[error(
+        "the checksum of a frame of kind {kind} does not match: {found:#010x}, not {expected_checksum:#010x}"
+    )]
     Checksum {
         /// The kind of the frame.
         kind: u8,
@@ -136,8 +138,8 @@ impl Frame {
         Ok(Bytes::from(bytes))
     }
 
-    /// Appends the frame to `bytes`, which are unchanged if its body is longer than `longest`.
-    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, longest: usize) -> Result<(), WireError> {
+    /// Appends the frame to `bytes`, which are unchanged if its body is longer than `body_bytes_max`.
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, body_bytes_max: usize) -> Result<(), WireError> {
         let start = bytes.len();
         bytes.extend_from_slice(&[0; HEADER_BYTES]);
         let kind = match self {
@@ -157,7 +159,7 @@ impl Frame {
         let (header, body) = bytes[start..].split_at_mut(HEADER_BYTES);
         let length = body.len();
         let encoded_length = match u32::try_from(length) {
-            Ok(encoded_length) if length <= longest => encoded_length,
+            Ok(encoded_length) if length <= body_bytes_max => encoded_length,
             Ok(_) | Err(_) => {
                 bytes.truncate(start);
                 return Err(WireError::TooLong { length });
@@ -175,7 +177,7 @@ impl Frame {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
             Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
-            Frame::Message(Message::Raft(message)) => SHORT_BODY_BYTES + message.bulk(),
+            Frame::Message(Message::Raft(message)) => SHORT_BODY_BYTES + message.entries_bytes(),
             Frame::Message(_) => SHORT_BODY_BYTES,
         }
     }
@@ -208,7 +210,7 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     let [version, kind, r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = *header;
     let reserved = u16::from_le_bytes([r0, r1]);
     let length = to_usize(u32::from_le_bytes([l0, l1, l2, l3]));
-    let expected = u32::from_le_bytes([c0, c1, c2, c3]);
+    let expected_checksum = u32::from_le_bytes([c0, c1, c2, c3]);
     if version != VERSION {
         return Err(WireError::Version { found: version });
     }
@@ -221,15 +223,15 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     if buffer.len() < HEADER_BYTES + length {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES + length - buffer.len() });
     }
-    let decoded = decode_checked(kind, &buffer[HEADER_BYTES..][..length], expected);
+    let decoded = decode_checked(kind, &buffer[HEADER_BYTES..][..length], expected_checksum);
     buffer.advance(HEADER_BYTES + length);
     decoded
 }
 
-fn decode_checked(kind: u8, body: &[u8], expected: u32) -> Result<Decoded, WireError> {
-    let found = checksum(body);
-    if found != expected {
-        return Err(WireError::Checksum { kind, found, expected });
+fn decode_checked(kind: u8, body: &[u8], expected_checksum: u32) -> Result<Decoded, WireError> {
+    let actual_checksum = checksum(body);
+    if actual_checksum != expected_checksum {
+        return Err(WireError::Checksum { kind, found: actual_checksum, expected: expected_checksum });
     }
     match Frame::decode_body(kind, body) {
         Ok(Some(frame)) => Ok(Decoded::Frame(frame)),

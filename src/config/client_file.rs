@@ -12,9 +12,9 @@ use crate::quic::{
 };
 
 /// Beginning of the line that lists the nodes.
-const ADDRESSES: &str = "addresses:";
+const ADDRESSES_LABEL: &str = "addresses:";
 /// Beginning of the line with the lineage of the cluster.
-const LINEAGE: &str = "lineage:";
+const LINEAGE_LABEL: &str = "lineage:";
 
 /// The addresses of a cluster, a certificate, its private key and the trusted CAs, in one PEM file.
 ///
@@ -61,24 +61,27 @@ impl ClientFile {
         let credentials = CredentialFiles::single(path).read()?;
         let mut addresses = Vec::new();
         let mut lineage = None;
-        for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
+        for (line_number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
             // The line is not quoted, because the file has a key.
             let label = line.split_once(':').map(|(label, _)| label.trim());
             if label.is_some_and(|label| label.starts_with(char::is_alphanumeric))
-                && [ADDRESSES, LINEAGE].iter().all(|known| value_of(line, known).is_none())
+                && [ADDRESSES_LABEL, LINEAGE_LABEL]
+                    .iter()
+                    .all(|known_label| value_of(line, known_label).is_none())
             {
                 tracing::warn!(
-                    "line {number} of {} is ignored: it begins with neither `{ADDRESSES}` nor `{LINEAGE}`",
+                    "line {line_number} of {} is ignored: it begins with neither `{ADDRESSES_LABEL}` nor `{LINEAGE_LABEL}`",
                     path.display()
                 );
             }
-            if let Some(text) = value_of(line, LINEAGE) {
-                lineage =
-                    Some(text.parse().map_err(|error| unreadable(path, format!("line {number}: {error}")))?);
+            if let Some(text) = value_of(line, LINEAGE_LABEL) {
+                lineage = Some(
+                    text.parse().map_err(|error| unreadable(path, format!("line {line_number}: {error}")))?,
+                );
             }
-            for name in list_items(value_of(line, ADDRESSES).unwrap_or_default()) {
+            for name in list_items(value_of(line, ADDRESSES_LABEL).unwrap_or_default()) {
                 // The name is checked as it is written, because a key in lower case would not be redacted.
-                let invalid = |error| unreadable(path, format!("line {number}: {error}"));
+                let invalid = |error| unreadable(path, format!("line {line_number}: {error}"));
                 name.parse::<PeerName>().map_err(invalid)?;
                 let address: PeerName = name.to_ascii_lowercase().parse().map_err(invalid)?;
                 if !addresses.contains(&address) {
@@ -89,7 +92,7 @@ impl ClientFile {
         if addresses.is_empty() {
             return Err(unreadable(
                 path,
-                format!("it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"),
+                format!("it names no node; add a line such as `{ADDRESSES_LABEL} node1:9093, node2:9093`"),
             ));
         }
         Ok(ClientFile { addresses, credentials, lineage })
@@ -102,16 +105,17 @@ impl ClientFile {
     /// Returns [`CredentialsError::Unwritable`] if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), CredentialsError> {
         let addresses: Vec<&str> = self.addresses.iter().map(PeerName::as_str).collect();
-        let lineage = self.lineage.map(|lineage| format!("{LINEAGE} {lineage}\n")).unwrap_or_default();
-        let text = format!("{ADDRESSES} {}\n{lineage}{}", addresses.join(", "), self.credentials.to_pem());
+        let lineage = self.lineage.map(|lineage| format!("{LINEAGE_LABEL} {lineage}\n")).unwrap_or_default();
+        let text =
+            format!("{ADDRESSES_LABEL} {}\n{lineage}{}", addresses.join(", "), self.credentials.to_pem());
         write_file(path, text.as_bytes(), Visibility::Owner).map_err(|error| unwritable(path, &error))
     }
 }
 
 /// Splits a list, which may have the brackets and quotes of YAML. An IPv6 address never ends with its bracket.
 fn list_items(list: &str) -> impl Iterator<Item = &str> {
-    let inner = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    inner.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
+    let in_brackets = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    in_brackets.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
 }
 
 /// Returns what follows the label at the beginning of a line, without a comment.

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::file::NodeFile;
-use super::layout::{MARKER, REMOVED_PREFIX, has_store};
+use super::layout::{MARKER_FILE, REMOVED_PREFIX, has_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::{FormationState, Founding};
@@ -39,29 +39,30 @@ impl NodeFile {
     /// run in it.
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
-        let data = &self.runnable.data_dir;
-        let has_marker = self.path.with_file_name(MARKER).exists();
-        let is_unmarked =
-            has_marker && *data == self.path.with_file_name("data") && !data.join(MARKER).exists();
-        let has_no_way_to_join = self.founding() != Founding::Unrestricted
+        let data_dir = &self.runnable.data_dir;
+        let has_marker = self.path.with_file_name(MARKER_FILE).exists();
+        let is_unmarked = has_marker
+            && *data_dir == self.path.with_file_name("data")
+            && !data_dir.join(MARKER_FILE).exists();
+        let has_no_way_to_join = self.founding_rule() != Founding::Unrestricted
             && self.settings.peers.is_empty()
             && !self.is_new_initial_member();
         (self.has_been_member() || is_unmarked || has_no_way_to_join)
-            && has_store(data).is_ok_and(|has_store| !has_store)
+            && has_store(data_dir).is_ok_and(|has_store| !has_store)
     }
 
     /// Reads the data directory of a node of this cluster.
     #[must_use]
     pub fn data_state(&self, cluster: &ClusterName) -> DataState {
-        let data = &self.runnable.data_dir;
+        let data_dir = &self.runnable.data_dir;
         let node = self.settings.node_id;
-        let folder = match (has_store(data), SystemFolder::look(data)) {
+        let folder = match (has_store(data_dir), SystemFolder::look(data_dir)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
                 return DataState::Unusable("it is not a directory".to_owned());
             }
-            (Err(error), _) => return DataState::Unusable(format!("{}: {error}", data.display())),
+            (Err(error), _) => return DataState::Unusable(format!("{}: {error}", data_dir.display())),
             (_, Err(StorageError::InUse { .. })) => return DataState::InUse,
-            _ if data.join(format!("{REMOVED_PREFIX}{node}")).exists() => return DataState::Removed,
+            _ if data_dir.join(format!("{REMOVED_PREFIX}{node}")).exists() => return DataState::Removed,
             (Ok(false), _) => return DataState::Empty,
             (Ok(true), Ok(folder)) => folder,
             (Ok(true), Err(error)) => return DataState::Unusable(error.to_string()),
@@ -83,12 +84,12 @@ fn state_of(durable: &Durable) -> DataState {
     if let Some(superseded) = durable.superseded() {
         return DataState::Superseded(superseded);
     }
-    let level = durable.metadata().map_or(0, |metadata| metadata.feature_level());
+    let feature_level = durable.metadata().map_or(0, |metadata| metadata.feature_level());
     match durable.standing {
         FormationState::Removed => DataState::Removed,
-        _ if level > FEATURE_LEVEL => {
-            DataState::Unusable(StartError::from(Outdated { level, understood: FEATURE_LEVEL }).to_string())
-        }
+        _ if feature_level > FEATURE_LEVEL => DataState::Unusable(
+            StartError::from(Outdated { level: feature_level, understood: FEATURE_LEVEL }).to_string(),
+        ),
         FormationState::Fresh
         | FormationState::Pledged(_)
         | FormationState::Joining { repairs: false, .. } => DataState::NotJoined,

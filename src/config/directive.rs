@@ -44,21 +44,21 @@ impl Directive {
 
     /// Returns a text that has this line.
     pub(super) fn add_to(&self, text: &str) -> String {
-        format!("{text}{}", self.missing_from(text))
+        format!("{text}{}", self.suffix_to_append(text))
     }
 
     /// Appends the line to a file in UTF-8, unless that has it. The file keeps its owner, its mode and its links.
     pub(super) fn append_to(&self, path: &Path) -> io::Result<()> {
-        let missing = self.missing_from(&fs::read_to_string(path)?);
-        if missing.is_empty() {
+        let suffix = self.suffix_to_append(&fs::read_to_string(path)?);
+        if suffix.is_empty() {
             return Ok(());
         }
         let mut file = fs::File::options().append(true).open(path)?;
-        file.write_all(missing.as_bytes())?;
+        file.write_all(suffix.as_bytes())?;
         file.sync_all()
     }
 
-    fn missing_from(&self, text: &str) -> String {
+    fn suffix_to_append(&self, text: &str) -> String {
         // UTF-16 without a byte order mark can pass for UTF-8.
         if self.is_in(text) || text.contains('\0') {
             return String::new();

@@ -9,34 +9,34 @@ pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> 
     let mut block = 0..lines.len();
     let mut indent = 0;
     for name in ["cluster"].into_iter().chain(section) {
-        let entry = find(&lines, &block, indent, name).unwrap_or_else(|| {
+        let entry_lines = find_entry(&lines, &block, indent, name).unwrap_or_else(|| {
             lines.insert(block.end, format!("{:indent$}{name}:", ""));
             block.end..block.end + 1
         });
-        let (_, rest) = lines[entry.start].split_once(':')?;
-        if is_content(rest) {
+        let (_, inline_value) = lines[entry_lines.start].split_once(':')?;
+        if is_content(inline_value) {
             return None;
         }
-        block = entry.start + 1..entry.end;
+        block = entry_lines.start + 1..entry_lines.end;
         indent = lines[block.clone()]
             .iter()
             .find(|line| is_content(line))
             .map_or(indent + 2, |line| indent_of(line));
     }
-    let entry = find(&lines, &block, indent, key).unwrap_or(block.end..block.end);
-    lines.splice(entry, [format!("{:indent$}{key}: {value}", "")]);
+    let entry_lines = find_entry(&lines, &block, indent, key).unwrap_or(block.end..block.end);
+    lines.splice(entry_lines, [format!("{:indent$}{key}: {value}", "")]);
     Some(lines.join("\n") + "\n")
 }
 
 /// Returns the lines of a key and its value.
-fn find(lines: &[String], block: &Range<usize>, indent: usize, key: &str) -> Option<Range<usize>> {
+fn find_entry(lines: &[String], block: &Range<usize>, indent: usize, key: &str) -> Option<Range<usize>> {
     let is_key = |line: &str| line.trim_start().strip_prefix(key).is_some_and(|rest| rest.starts_with(':'));
     let start = block.clone().find(|index| indent_of(&lines[*index]) == indent && is_key(&lines[*index]))?;
-    let is_inner = |line: &str| indent_of(line) > indent || line.trim_start().starts_with("- ");
-    let inner = (start + 1..block.end)
+    let is_nested = |line: &str| indent_of(line) > indent || line.trim_start().starts_with("- ");
+    let nested_lines = (start + 1..block.end)
         .filter(|index| is_content(&lines[*index]))
-        .take_while(|index| is_inner(&lines[*index]));
-    Some(start..inner.last().unwrap_or(start) + 1)
+        .take_while(|index| is_nested(&lines[*index]));
+    Some(start..nested_lines.last().unwrap_or(start) + 1)
 }
 
 fn is_content(line: &str) -> bool {

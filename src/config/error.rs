@@ -33,8 +33,8 @@ pub(super) fn check_positive(key: &str, value: Option<&Spanned<u64>>) -> Result<
     }
 }
 
-pub(super) fn invalid_value<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
-    ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: redact(problem) }
+pub(super) fn invalid_value<T>(key: &str, spanned: &Spanned<T>, problem: &str) -> ConfigError {
+    ConfigError { key: key.to_owned(), line: line_of(spanned.referenced), problem: redact(problem) }
 }
 
 pub(super) fn line_of(location: Location) -> Option<u64> {

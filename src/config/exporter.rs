@@ -15,7 +15,7 @@ use crate::driver::meter::{self, BUCKETS, Metric};
 /// A recorder. Clones share their metrics.
 #[derive(Clone)]
 pub(super) struct Exporter {
-    others: Arc<PrometheusRecorder>,
+    fallback: Arc<PrometheusRecorder>,
     histograms: Arc<[Arc<Buckets>]>,
 }
 
@@ -36,17 +36,17 @@ impl Exporter {
 
     fn new() -> Exporter {
         let histograms = meter::list().into_iter().filter(|metric| metric.is_histogram);
-        let buckets =
+        let new_buckets =
             |metric| Arc::new(Buckets { metric, counts: Default::default(), sum: AtomicU64::new(0) });
         Exporter {
-            others: Arc::new(PrometheusBuilder::new().build_recorder()),
-            histograms: histograms.map(buckets).collect(),
+            fallback: Arc::new(PrometheusBuilder::new().build_recorder()),
+            histograms: histograms.map(new_buckets).collect(),
         }
     }
 
     /// Returns all metrics in the text format.
     pub(super) fn render(&self) -> String {
-        let mut text = self.others.handle().render();
+        let mut text = self.fallback.handle().render();
         for histogram in self.histograms.iter() {
             histogram.render(&mut text);
         }
@@ -56,29 +56,29 @@ impl Exporter {
 
 impl Recorder for Exporter {
     fn describe_counter(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.others.describe_counter(name, unit, description);
+        self.fallback.describe_counter(name, unit, description);
     }
 
     fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.others.describe_gauge(name, unit, description);
+        self.fallback.describe_gauge(name, unit, description);
     }
 
     fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, description: SharedString) {
-        self.others.describe_histogram(name, unit, description);
+        self.fallback.describe_histogram(name, unit, description);
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
-        self.others.register_counter(key, metadata)
+        self.fallback.register_counter(key, metadata)
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
-        self.others.register_gauge(key, metadata)
+        self.fallback.register_gauge(key, metadata)
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
         match self.histograms.iter().find(|histogram| histogram.metric.name == key.name()) {
             Some(histogram) => Histogram::from_arc(Arc::<Buckets>::clone(histogram)),
-            None => self.others.register_histogram(key, metadata),
+            None => self.fallback.register_histogram(key, metadata),
         }
     }
 }
@@ -88,13 +88,16 @@ impl Buckets {
         let Metric { name, meaning, .. } = self.metric;
         let _ = writeln!(text, "# HELP {name} {meaning}\n# TYPE {name} histogram");
         let bounds = BUCKETS.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
-        let mut total = 0;
+        let mut cumulative_count = 0;
         for (bound, count) in bounds.zip(&self.counts) {
-            total += count.load(Relaxed);
-            let _ = writeln!(text, "{name}_bucket{{le=\"{bound}\"}} {total}");
+            cumulative_count += count.load(Relaxed);
+            let _ = writeln!(text, "{name}_bucket{{le=\"{bound}\"}} {cumulative_count}");
         }
-        let _ =
-            writeln!(text, "{name}_sum {}\n{name}_count {total}\n", f64::from_bits(self.sum.load(Relaxed)));
+        let _ = writeln!(
+            text,
+            "{name}_sum {}\n{name}_count {cumulative_count}\n",
+            f64::from_bits(self.sum.load(Relaxed))
+        );
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::directive::ENROLLED;
 use super::http::HttpEndpoint;
-use super::layout::{AUTHORITY, FIRST_TOKEN, MARKER, has_store};
+use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
 use super::parser::Parsed;
 use super::prepare::prepare;
 use super::settings::{Runnable, Settings, TlsPaths};
@@ -81,16 +81,16 @@ pub struct NodeFile {
     pub(super) key_warnings: Vec<String>,
     pub(super) applied_defaults: AppliedDefaults,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
-    pub(super) has_directive: bool,
+    pub(super) has_enrolled_comment: bool,
 }
 
 /// The settings that the file has left out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AppliedDefaults {
     /// The outcome of deriving the advertised address. `None` if the file has an address.
-    pub(super) derivation: Option<Result<(), NoOwnAddress>>,
+    pub(super) address_derivation: Option<Result<(), NoOwnAddress>>,
     /// The default directory of the certificates. `None` if the file has a section `tls`.
-    pub(super) certs: Option<PathBuf>,
+    pub(super) certs_dir: Option<PathBuf>,
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -166,7 +166,7 @@ impl RaftNode {
         path: PathBuf,
         state_machine: BoxedMachine,
     ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        Box::pin(blocking(move || {
+        Box::pin(run_blocking(move || {
             NodeFile::read(&path)?.start_blocking(Box::new((state_machine, OnEvent(|_| ()))))
         }))
     }
@@ -203,7 +203,7 @@ impl NodeFile {
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
         // With peers, a wildcard would be an error.
-        let peers = if applied_defaults.derivation.is_some() {
+        let peers = if applied_defaults.address_derivation.is_some() {
             Some(core::mem::take(&mut settings.peers))
         } else {
             None
@@ -214,16 +214,16 @@ impl NodeFile {
             settings,
             runnable,
             founds: false,
-            authority: path.with_file_name(AUTHORITY),
+            authority: path.with_file_name(AUTHORITY_DIR),
             scrub_rate: options.scrub_rate,
             priority: options.priority,
             operator: applied_defaults
-                .certs
+                .certs_dir
                 .as_ref()
                 .map_or_else(|| path.with_file_name("operator"), |certs| certs.join("operator")),
             key_warnings: warnings,
             applied_defaults,
-            has_directive: ENROLLED.is_in(&text),
+            has_enrolled_comment: ENROLLED.is_in(&text),
         };
         if let Some(peers) = peers {
             file.derive_address(peers);
@@ -269,20 +269,20 @@ impl NodeFile {
 
     #[inline(never)]
     fn start_embedded(self, embedded: Box<dyn Embedded>) -> BoxFuture<Result<RaftNode, NodeFileError>> {
-        Box::pin(blocking(move || self.start_blocking(embedded)))
+        Box::pin(run_blocking(move || self.start_blocking(embedded)))
     }
 
     fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
         let (credentials, first_token) = self.prepare_start()?;
-        let open = |address| {
+        let open_endpoint = |address| {
             let endpoint =
                 HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
             Ok::<_, NodeFileError>((address, endpoint))
         };
-        let endpoint = self.settings.metrics_address.map(open).transpose()?;
-        let (lineage_to, lineage) = oneshot::channel();
+        let endpoint = self.settings.metrics_address.map(open_endpoint).transpose()?;
+        let (lineage_sender, lineage_receiver) = oneshot::channel();
         let settings = NodeSettings {
-            lineage_to: Some(lineage_to),
+            lineage_sender: Some(lineage_sender),
             ..self.node_settings(credentials.clone(), first_token.is_some())
         };
         let operator = OperatorSource::Files(
@@ -298,19 +298,19 @@ impl NodeFile {
             let shutdown = endpoint
                 .serve(node.handle().clone())
                 .map_err(|error| NodeFileError::Metrics(address, error))?;
-            node.end_with(shutdown);
+            node.on_stopped(shutdown);
         }
         let reloader = node.certificate_reloader().clone();
         let files = self.runnable.tls.files();
         node.spawn(async move { _ = reloader.follow(files, credentials, RENEWAL_INTERVAL).await });
         node.spawn(sign_joins(node.client().clone(), self.authority.clone()));
         node.spawn(remember_members(node.handle().clone(), self.clone()));
-        node.spawn(remember_lineage(lineage, self.clone()));
+        node.spawn(remember_lineage(lineage_receiver, self.clone()));
         if let Some(request) = first_token {
             node.spawn(register_first_token(
                 node.handle().clone(),
                 request,
-                self.path.with_file_name(FIRST_TOKEN),
+                self.path.with_file_name(FIRST_TOKEN_FILE),
             ));
         }
         Ok(node)
@@ -320,14 +320,15 @@ impl NodeFile {
     pub(super) fn node_settings(&self, credentials: Credentials, is_first_node: bool) -> NodeSettings {
         let builder =
             prepare(self.settings.clone(), self.runnable.clone(), credentials, self.founds || is_first_node);
-        let virtual_nodes = self.settings.partitioning.as_ref().map(|given| given.virtual_nodes);
+        let virtual_nodes =
+            self.settings.partitioning.as_ref().map(|partitioning| partitioning.virtual_nodes);
         let options = StartOptions {
-            founding: self.founding(),
+            founding: self.founding_rule(),
             lineage: self.expected_lineage(),
             virtual_nodes: virtual_nodes.filter(|count| *count <= VIRTUAL_NODES_MAX),
             ..self.configured_options()
         };
-        NodeSettings { options, shared: Some(template::shared(&self.settings)), ..builder.into() }
+        NodeSettings { options, shared: Some(template::shared_settings(&self.settings)), ..builder.into() }
     }
 
     /// Checks and prepares the node's directory. Returns the certificates, and the request for the first token of a new cluster.
@@ -337,7 +338,7 @@ impl NodeFile {
         }
         let credentials = self.credentials()?;
         let address = self.own_address()?;
-        if self.applied_defaults.derivation.is_some() {
+        if self.applied_defaults.address_derivation.is_some() {
             tracing::info!("this node advertises {address}; set advertise_address to use another address");
         }
         if let Err(error) = credentials.verify() {
@@ -352,7 +353,7 @@ impl NodeFile {
         if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) && !self.is_new_joiner() {
             self.forget_lineage();
         }
-        let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
+        let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok();
         Ok((credentials, first_token.map(|bytes| Request::of_encoded(bytes.into()))))
     }
 }
@@ -367,11 +368,13 @@ impl Settings {
     /// [`NodeFileError`] if the certificates are unreadable or belong to another cluster.
     pub fn credentials(&self, path: &Path, files: &CredentialFiles) -> Result<Credentials, NodeFileError> {
         let credentials = files.read()?;
-        let certified = &credentials.identity().cluster;
+        let certified_cluster = &credentials.identity().cluster;
         let file = files.certificate.display();
-        let Some(name) = self.name.as_ref().filter(|name| *name != certified) else { return Ok(credentials) };
+        let Some(name) = self.name.as_ref().filter(|name| *name != certified_cluster) else {
+            return Ok(credentials);
+        };
         let problem = format!(
-            "cluster.name is {name}, but {file} is for cluster {certified}: use the certificate of this cluster"
+            "cluster.name is {name}, but {file} is for cluster {certified_cluster}: use the certificate of this cluster"
         );
         Err(NodeFileError::File { path: path.to_owned(), problem })
     }
@@ -385,7 +388,7 @@ impl TlsPaths {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeFileError> + Send + 'static,
 ) -> Result<T, NodeFileError> {
     spawn_blocking(work).await.map_err(|_| RaftNodeError::Cancelled)?
@@ -394,20 +397,20 @@ async fn blocking<T: Send + 'static>(
 /// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
 /// time.
 async fn sign_joins(client: Client, dir: PathBuf) {
-    let mut reported = None;
+    let mut last_logged_error = None;
     loop {
         let dir = dir.clone();
         let read_authority =
             move || if Authority::exists(&dir) { Ok(Some(Authority::read(&dir)?)) } else { Ok(None) };
-        let read = blocking(read_authority).await;
-        let error = match &read {
+        let read_result = run_blocking(read_authority).await;
+        let error = match &read_result {
             Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
                 Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
                     Some(error.to_string())
                 }
                 // After any other failure, the joining node reports what it is waiting for.
-                signed => {
-                    for node in signed.unwrap_or_default() {
+                signed_nodes => {
+                    for node in signed_nodes.unwrap_or_default() {
                         tracing::info!("signed the certificate of node {node}");
                     }
                     None
@@ -416,13 +419,13 @@ async fn sign_joins(client: Client, dir: PathBuf) {
             Ok(None) => None,
             Err(error) => Some(error.to_string()),
         };
-        if error != reported
+        if error != last_logged_error
             && let Some(error) = &error
         {
             tracing::error!("cannot sign the certificates of joining nodes: {error}");
         }
-        reported = error;
-        if !matches!(read, Ok(Some(_))) {
+        last_logged_error = error;
+        if !matches!(read_result, Ok(Some(_))) {
             sleep(RENEWAL_INTERVAL).await;
         }
         sleep(SIGNING_INTERVAL).await;
@@ -431,18 +434,18 @@ async fn sign_joins(client: Client, dir: PathBuf) {
 
 /// Stores the addresses of the members whenever they change. It also records in the marker that this node has data.
 async fn remember_members(node: Handle, file: NodeFile) {
-    let mut stored = None;
+    let mut stored_addresses = None;
     while let Some(reply) = node.request(Caller::Operator, Request::Members).await {
         if let Reply::Members(members) = reply {
             let addresses: Vec<_> = members.members.iter().map(|member| member.address.clone()).collect();
-            let is_first = stored.is_none();
-            if stored.as_ref() != Some(&addresses) {
-                stored = Some(addresses);
+            let is_first_reply = stored_addresses.is_none();
+            if stored_addresses.as_ref() != Some(&addresses) {
+                stored_addresses = Some(addresses);
                 let file = file.clone();
                 // Both are aids that the node can do without, for example in a read-only directory.
                 let _ = spawn_blocking(move || {
-                    let marker = file.path.with_file_name(MARKER);
-                    if is_first && marker.exists() {
+                    let marker = file.path.with_file_name(MARKER_FILE);
+                    if is_first_reply && marker.exists() {
                         let _ = fs::write(marker, file.settings.node_id.to_string());
                     }
                     file.remember_own_members(&members)
@@ -463,16 +466,16 @@ async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
 
 async fn register_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
-        let answer = reply.node_answer();
-        if answer == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
+        let response = reply.node_answer();
+        if response == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
             // An earlier process of this new cluster has ended before it could raise the level.
-            let raise = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
-            node.request(Caller::Operator, Request::metadata(raise)).await;
+            let raise_level = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
+            node.request(Caller::Operator, Request::metadata(raise_level)).await;
         }
-        if answer == Some(EnrollmentResponse::Done) {
+        if response == Some(EnrollmentResponse::Done) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
                 tracing::error!(
-                    "cannot remove {FIRST_TOKEN}; delete it, or a restart may revive the first token: {error}"
+                    "cannot remove {FIRST_TOKEN_FILE}; delete it, or a restart may revive the first token: {error}"
                 );
             }
             return;

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use super::data::DataState;
 use super::directive::{ENROLLED, FOUNDED};
 use super::file::{NodeFile, NodeFileError};
-use super::founding::{is_unused, write_founding_record};
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, has_store};
+use super::founding::{holds_unused_store, write_founding_record};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, has_store};
 use super::settings::check_address;
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
@@ -115,19 +115,20 @@ impl NodeFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let folder =
             NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
-        if !path.join(MARKER).exists() {
-            let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
+        if !path.join(MARKER_FILE).exists() {
+            let reserved_names =
+                [CONFIG_FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             // An empty data directory may be a mount point.
             let is_in_use =
                 |name: &&str| path.join(name).exists() && has_store(&path.join(name)).unwrap_or(true);
-            if let Some(name) = names.into_iter().find(is_in_use) {
+            if let Some(name) = reserved_names.into_iter().find(is_in_use) {
                 return Err(
                     folder.occupied(format!("contains other files, such as {name}: use an empty directory"))
                 );
             }
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             created
-                .and_then(|()| fs::write(path.join(MARKER), ""))
+                .and_then(|()| fs::write(path.join(MARKER_FILE), ""))
                 .map_err(|error| folder.io_error(error))?;
         }
         Ok(folder)
@@ -162,7 +163,7 @@ impl NodeFolder {
     /// Returns the path of the YAML file.
     #[must_use]
     pub fn file(&self) -> PathBuf {
-        self.path.join(FILE)
+        self.path.join(CONFIG_FILE)
     }
 
     /// Inspects the directory and returns its state.
@@ -192,9 +193,9 @@ impl NodeFolder {
             ))
         })?;
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
-        let data = file.data_state(&credentials.identity().cluster);
-        let is_removed = matches!(data, DataState::Removed | DataState::Superseded(_));
-        Ok((if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) }, data))
+        let data_state = file.data_state(&credentials.identity().cluster);
+        let is_removed = matches!(data_state, DataState::Removed | DataState::Superseded(_));
+        Ok((if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) }, data_state))
     }
 
     /// Sets up the node that bootstraps a new cluster, including a CA and certificates for an operator and a client.
@@ -216,10 +217,10 @@ impl NodeFolder {
     ) -> Result<JoinToken, FolderError> {
         check_address(address).map_err(FolderError::Invalid)?;
         let lock = self.lock()?;
-        let data = self.path.join("data");
+        let data_dir = self.path.join("data");
         self.check_no_restore()?;
-        self.check_new(&data)?;
-        let authority_dir = self.path.join(AUTHORITY);
+        self.check_new(&data_dir)?;
+        let authority_dir = self.path.join(AUTHORITY_DIR);
         let node = NodeId::new(1).expect("not 0");
         if !Authority::exists(&authority_dir) {
             self.create_authority(cluster)?;
@@ -227,13 +228,16 @@ impl NodeFolder {
         let authority = Authority::read(&authority_dir)?;
         let shared =
             SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-        let text = template::write(node, address, &[], &shared, options);
-        let text =
-            template::change(&text, &template::placement(self.rack.as_deref(), false)).ok_or_else(|| {
-                FolderError::Invalid(
-                    "these options give no valid configuration: check the ports and the rack".to_owned(),
-                )
-            })?;
+        let config_text = template::render(node, address, &[], &shared, options);
+        let config_text = template::apply_settings(
+            &config_text,
+            &template::placement_settings(self.rack.as_deref(), false),
+        )
+        .ok_or_else(|| {
+            FolderError::Invalid(
+                "these options give no valid configuration: check the ports and the rack".to_owned(),
+            )
+        })?;
         if !self.file().exists() {
             self.keep_former_files("", None).map_err(|error| self.io_error(error))?;
         }
@@ -242,13 +246,16 @@ impl NodeFolder {
         {
             authority.issue_files(&Identity { caller, cluster: cluster.clone() }, &self.path, name)?;
         }
-        let write = || {
+        let write_token_and_ca = || {
             let token = JoinToken::generate(cluster.clone(), authority.hash())?;
             let key = token.public_key();
             let authority = token.authority;
-            let create =
+            let create_token =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
-            self.write(FIRST_TOKEN, NodeRequest::Enroll(EnrollmentRequest::Change(create)).encode())?;
+            self.write(
+                FIRST_TOKEN_FILE,
+                NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode(),
+            )?;
             // A CA that is mounted read-only stays unmarked.
             let _ = FOUNDED.append_to(&authority_dir.join("ca.pem"));
             self.write(
@@ -257,28 +264,28 @@ impl NodeFolder {
             )?;
             Ok(token)
         };
-        let token = write().map_err(|error| self.io_error(error))?;
-        write_founding_record(&SystemFolder::claim(&data)?, &Owner { cluster: cluster.clone(), node })?;
-        self.finish_setup(&lock, &text, &data).map_err(|error| self.io_error(error))?;
+        let token = write_token_and_ca().map_err(|error| self.io_error(error))?;
+        write_founding_record(&SystemFolder::claim(&data_dir)?, &Owner { cluster: cluster.clone(), node })?;
+        self.finish_setup(&lock, &config_text, &data_dir).map_err(|error| self.io_error(error))?;
         Ok(token)
     }
 
     /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
-    fn check_new(&self, data: &Path) -> Result<(), FolderError> {
-        let has_been_member = fs::read(self.path.join(MARKER)).is_ok_and(|marker| !marker.is_empty());
-        let is_repeated = self.path.join(FIRST_TOKEN).exists() && !has_been_member;
-        let is_configured = self.file().exists() && !is_repeated;
-        let has_used_store = || has_store(data).unwrap_or(true) && !is_unused(data);
+    fn check_new(&self, data_dir: &Path) -> Result<(), FolderError> {
+        let has_been_member = fs::read(self.path.join(MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
+        let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
+        let is_configured = self.file().exists() && !is_repeated_init;
+        let has_used_store = || has_store(data_dir).unwrap_or(true) && !holds_unused_store(data_dir);
         if is_configured || has_used_store() {
             return Err(self.occupied(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
         }
-        let certificate = fs::read(self.path.join(AUTHORITY).join("ca.pem")).unwrap_or_default();
-        let is_used = FOUNDED.is_in(&super::text::decode(&certificate).unwrap_or_default());
-        if is_used && !is_repeated && !self.reuses_authority {
+        let certificate = fs::read(self.path.join(AUTHORITY_DIR).join("ca.pem")).unwrap_or_default();
+        let is_ca_used = FOUNDED.is_in(&super::text::decode(&certificate).unwrap_or_default());
+        if is_ca_used && !is_repeated_init && !self.reuses_authority {
             return Err(self.occupied(format!(
-                "has the CA of an existing cluster in {AUTHORITY}: use `join` to add this host to that cluster, or `restore` for \
+                "has the CA of an existing cluster in {AUTHORITY_DIR}: use `join` to add this host to that cluster, or `restore` for \
                  its backup; to found another cluster with that CA, pass --reuse-ca"
             )));
         }
@@ -287,7 +294,8 @@ impl NodeFolder {
 
     /// Rejects a directory with an incomplete restore, in which no other node may be set up.
     pub(super) fn check_no_restore(&self) -> Result<(), FolderError> {
-        match SystemFolder::look(&self.path.join("data")).and_then(|data| check_restored(&data)) {
+        match SystemFolder::look(&self.path.join("data")).and_then(|data_folder| check_restored(&data_folder))
+        {
             Err(error @ StorageError::Unfinished { .. }) => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -295,16 +303,16 @@ impl NodeFolder {
 
     /// Generates the CA. Its key appears last, and only when it is complete.
     fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
-        let authority_dir = self.path.join(AUTHORITY);
+        let authority_dir = self.path.join(AUTHORITY_DIR);
         if authority_dir.join("ca.key").exists() {
             return Err(self.occupied(format!(
-                "has {AUTHORITY}/ca.key, but no ca.pem next to it: add it, or move the key away"
+                "has {AUTHORITY_DIR}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
         // Any other certificate is what an interrupted `init` has left.
         if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
             return Err(self.occupied(format!(
-                "has {AUTHORITY}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
+                "has {AUTHORITY_DIR}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
             )));
         }
         fs::create_dir_all(&authority_dir).map_err(|error| self.io_error(error))?;
@@ -346,14 +354,19 @@ impl NodeFolder {
     }
 
     /// Writes the configuration file, and then creates the data directory.
-    pub(super) fn finish_setup(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
-        self.write(FILE, ENROLLED.add_to(text))?;
+    pub(super) fn finish_setup(
+        &self,
+        lock: &SystemFolder,
+        config_text: &str,
+        data_dir: &Path,
+    ) -> io::Result<()> {
+        self.write(CONFIG_FILE, ENROLLED.add_to(config_text))?;
         if let Ok(file) = NodeFile::read(&self.file()) {
             file.forget_lineage();
         }
-        fs::create_dir_all(data)?;
-        fs::File::create(data.join(MARKER))?.sync_all()?;
-        sync(data)?;
+        fs::create_dir_all(data_dir)?;
+        fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;
+        sync(data_dir)?;
         lock.sync().and_then(|()| lock.sync_name())
     }
 

@@ -70,21 +70,21 @@ impl HttpEndpoint {
     /// Polling the result ends that, and waits until the port is closed. Dropping it ends that, too.
     pub(super) fn serve(self, node: Handle) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, stopped) = oneshot::channel::<()>();
-        let (running, finished) = oneshot::channel::<()>();
+        let (stop_sender, stop_receiver) = oneshot::channel::<()>();
+        let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         runtime.spawn(boxed(async move {
             if let Err(error) = self.accept(node).await {
                 tracing::error!("the metrics endpoint has failed: {error}");
             }
         }));
         std::thread::Builder::new().name("rivven http".to_owned()).spawn(move || {
-            let _ = runtime.block_on(stopped);
+            let _ = runtime.block_on(stop_receiver);
             drop(runtime);
-            drop(running);
+            drop(exit_sender);
         })?;
         Ok(async move {
-            drop(stop);
-            let _ = finished.await;
+            drop(stop_sender);
+            let _ = exit_receiver.await;
         })
     }
 
@@ -102,9 +102,9 @@ impl HttpEndpoint {
             spawn(async move {
                 let answer = service_fn(|request| answer(request, &node, metrics.as_ref()));
                 let mut connection = http1::Builder::new();
-                let served = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
+                let serving = connection.keep_alive(false).serve_connection(TokioIo::new(stream), answer);
                 // A client that is too slow or has gone needs no answer.
-                let _ = timeout(REQUEST_TIMEOUT, served).await;
+                let _ = timeout(REQUEST_TIMEOUT, serving).await;
                 drop(permit);
             });
         }
@@ -116,15 +116,15 @@ async fn answer(
     node: &Handle,
     metrics: Option<&Exporter>,
 ) -> Result<Response<Full<Bytes>>, !> {
-    let probe = |checked: Result<(), String>| match checked {
+    let probe_response = |check_result: Result<(), String>| match check_result {
         Ok(()) => (StatusCode::OK, TEXT_CONTENT_TYPE, "OK\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, TEXT_CONTENT_TYPE, format!("{reason}\n")),
     };
-    let (code, content_type, text) = match (request.uri().path(), metrics) {
-        ("/health", _) => probe(health(node).await.map(drop)),
-        ("/ready", _) => {
-            probe(health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())))
-        }
+    let (status, content_type, text) = match (request.uri().path(), metrics) {
+        ("/health", _) => probe_response(health(node).await.map(drop)),
+        ("/ready", _) => probe_response(
+            health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())),
+        ),
         (_, Some(metrics)) => (StatusCode::OK, METRICS_CONTENT_TYPE, metrics.render()),
         (_, None) => {
             let text =
@@ -133,7 +133,7 @@ async fn answer(
         }
     };
     let mut response = Response::new(text.into());
-    *response.status_mut() = code;
+    *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
 }

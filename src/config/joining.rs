@@ -34,7 +34,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::data::DataState;
 use super::file::NodeFile;
 use super::folder::{FolderError, FolderState, NodeFolder};
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER, REMOVED_PREFIX, has_store, is_permanent_entry};
+use super::layout::{
+    AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE, REMOVED_PREFIX, has_store, is_permanent_entry,
+};
 use super::settings::{TlsPaths, check_address};
 use super::template::{self, NodeOptions};
 use super::text::decode;
@@ -49,13 +51,13 @@ use crate::quic::{
 };
 
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
-const NEXT_KEY: &str = "next.key";
+const NEXT_KEY_FILE: &str = "next.key";
 /// Prefix of the directory that keeps the files of a former node. Its ID follows.
 const FORMER_PREFIX: &str = "former-";
 /// Time for which the cluster is asked about a node that is set up already.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Name under which a joining node signs for itself, if `operator` is revoked.
-const SIGNER: &str = "join.operator";
+const FALLBACK_SIGNER: &str = "join.operator";
 /// Interval at which a joining node that has the CA key looks for its own request.
 const SIGNING_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -96,7 +98,7 @@ impl Joined {
 
 /// What a join has to do.
 enum Plan {
-    Nothing(Joined),
+    NoChange(Joined),
     /// Join with a new key, and replace this member.
     Enroll(Option<NodeId>),
     /// Apply again with the key of this node, which has not joined yet.
@@ -145,50 +147,50 @@ impl NodeFolder {
     ) -> Result<Joined, FolderError> {
         self.check_token(&config.token)?;
         check_address(&config.address).map_err(FolderError::Invalid)?;
-        let file_before = fs::read(self.file()).ok();
+        let initial_config_bytes = fs::read(self.file()).ok();
         let explicit_replaces = config.replaces;
         let mut config = config.clone();
         let key = match self.plan(&config, options).await? {
-            Plan::Nothing(joined) => return Ok(joined),
+            Plan::NoChange(joined) => return Ok(joined),
             Plan::Enroll(former) => {
                 config.replaces = config.replaces.or(former);
-                fs::read_to_string(self.path().join(NEXT_KEY)).ok()
+                fs::read_to_string(self.path().join(NEXT_KEY_FILE)).ok()
             }
             Plan::Repeat(node) => {
                 config.replaces = config.replaces.or(Some(node));
                 fs::read_to_string(self.path().join("node.key")).ok()
             }
         };
-        let mut admitted = self.request_admission(&config, key.clone()).await;
+        let mut admission = self.request_admission(&config, key.clone()).await;
         // A cluster that was restored from a backup may not know the former node of this directory.
         if explicit_replaces.is_none()
-            && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
+            && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
         {
             config.replaces = None;
-            admitted = self.request_admission(&config, key.clone()).await;
+            admission = self.request_admission(&config, key.clone()).await;
         }
         if key.is_some()
-            && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
+            && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
-            admitted = self.request_admission(&config, None).await;
+            admission = self.request_admission(&config, None).await;
         }
-        let Admission { key, inspection, welcome } = admitted?;
+        let Admission { key, inspection, welcome } = admission?;
         let lineage = fetch_lineage(&welcome, &key, &config).await;
         let lock = self.lock()?;
-        if fs::read(self.file()).ok() != file_before {
+        if fs::read(self.file()).ok() != initial_config_bytes {
             return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
         }
         let text = self.config_text(&welcome, inspection.as_ref(), &config, options)?;
-        let kept = self.install(&lock, &key, &welcome, &text)?;
+        let kept_dirs = self.install(&lock, &key, &welcome, &text)?;
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
         let is_inspected = inspection.is_some();
         let (former, mut silent_voters) =
-            inspection.map(|found| (found.former, found.silent)).unwrap_or_default();
+            inspection.map(|inspection| (inspection.former, inspection.silent)).unwrap_or_default();
         let replaces = former.map(|former| former.node);
         silent_voters.retain(|voter| Some(*voter) != replaces);
-        Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept })
+        Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept: kept_dirs })
     }
 
     /// Like [`state`](Self::state), but also asks the cluster whether it has removed the node, or knows it with data that
@@ -198,13 +200,13 @@ impl NodeFolder {
     ///
     /// Fails like [`state`](Self::state).
     pub async fn confirmed_state(&self, members: &[PeerName]) -> Result<FolderState, FolderError> {
-        let (state, data) = self.inspect()?;
+        let (state, data_state) = self.inspect()?;
         let FolderState::Ready(node) = state else { return Ok(state) };
         Ok(match self.fetch_members(members).await {
             Ok(members) if members.removed.contains(&node) && !is_member(&members, node) => {
                 FolderState::Removed(node)
             }
-            Ok(members) if is_member(&members, node) && data == DataState::Empty => {
+            Ok(members) if is_member(&members, node) && data_state == DataState::Empty => {
                 FolderState::DataLost(node)
             }
             Ok(_) | Err(_) => state,
@@ -213,10 +215,10 @@ impl NodeFolder {
 
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         self.check_no_restore()?;
-        let (node, data) = match self.inspect()? {
+        let (node, data_state) = match self.inspect()? {
             (FolderState::Empty, _) => return self.plan_without_file(config),
-            (FolderState::Ready(node) | FolderState::DataLost(node), data)
-                if data != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
+            (FolderState::Ready(node) | FolderState::DataLost(node), data_state)
+                if data_state != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
             {
                 return Ok(Plan::Enroll(None));
             }
@@ -229,12 +231,12 @@ impl NodeFolder {
                      former node, copy that node's files back from {FORMER_PREFIX}ID"
                 )));
             }
-            (FolderState::Ready(node), data) => (node, data),
+            (FolderState::Ready(node), data_state) => (node, data_state),
         };
-        let has_joined = !matches!(data, DataState::Empty | DataState::NotJoined);
+        let has_joined = !matches!(data_state, DataState::Empty | DataState::NotJoined);
         let joined = match self.fetch_members(&config.members).await {
             Ok(members) if is_member(&members, node) && has_joined => Joined::Member(node),
-            Ok(members) if members.removed.contains(&node) && data == DataState::InUse => {
+            Ok(members) if members.removed.contains(&node) && data_state == DataState::InUse => {
                 return Err(
                     self.occupied(format!("holds node {node}, which was removed and still runs: stop it"))
                 );
@@ -243,7 +245,7 @@ impl NodeFolder {
                 return Ok(Plan::Enroll(Some(node)));
             }
             _ if !has_joined => return Ok(Plan::Repeat(node)),
-            Ok(members) if members.leader.is_some() && data == DataState::Member => {
+            Ok(members) if members.leader.is_some() && data_state == DataState::Member => {
                 return Err(self.occupied(format!(
                     "holds node {node} with the data of a cluster that these members do not belong to: check their \
                      addresses, or empty the data directory"
@@ -256,20 +258,21 @@ impl NodeFolder {
             Some(_) => self.fetch_members(&config.members).await.ok(),
             None => None,
         };
-        match self.conflict(config, options, members.as_ref())? {
+        match self.describe_conflict(config, options, members.as_ref())? {
             Some(conflict) => Err(self.occupied(format!("already holds node {node}{conflict}"))),
-            None => Ok(Plan::Nothing(joined)),
+            None => Ok(Plan::NoChange(joined)),
         }
     }
 
     fn plan_without_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
         if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
             return Err(self.occupied(format!(
-                "has a node's data, but no {FILE}: put that file back, or move the directory data away"
+                "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
             )));
         }
-        let credentials = self.tls().files().read().ok().filter(|found| config.token.is_trusted_by(found));
-        let former = credentials.and_then(|found| match found.identity().caller {
+        let credentials =
+            self.tls().files().read().ok().filter(|credentials| config.token.is_trusted_by(credentials));
+        let former = credentials.and_then(|credentials| match credentials.identity().caller {
             Caller::Node(node) => Some(node),
             Caller::Client | Caller::Operator => None,
         });
@@ -277,7 +280,7 @@ impl NodeFolder {
     }
 
     /// Describes an option that the node in this directory does not have, and what to do instead.
-    fn conflict(
+    fn describe_conflict(
         &self,
         config: &JoinConfig,
         options: &NodeOptions,
@@ -290,12 +293,12 @@ impl NodeFolder {
         Ok(if runnable.advertise_address != config.address {
             let address = runnable.advertise_address;
             Some(format!(
-                ", at {address}: to move it, change advertise_address and bind_address in {FILE}, and restart it"
+                ", at {address}: to move it, change advertise_address and bind_address in {CONFIG_FILE}, and restart it"
             ))
         } else if self.rack.is_some() && self.rack != settings.rack {
-            Some(format!(", in another rack: change rack in {FILE}, and restart it"))
+            Some(format!(", in another rack: change rack in {CONFIG_FILE}, and restart it"))
         } else if options.metrics_address.is_some_and(|address| Some(address) != settings.metrics_address) {
-            Some(format!(", with other metrics: change metrics_address in {FILE}, and restart it"))
+            Some(format!(", with other metrics: change metrics_address in {CONFIG_FILE}, and restart it"))
         } else if self.is_learner && settings.votes {
             Some(", which has joined as a voter: use `member demote`".to_owned())
         } else {
@@ -315,8 +318,8 @@ impl NodeFolder {
     /// Returns whether the node of this directory answers at another address than the one in its file.
     async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
         let Ok((client, own_address)) = self.client(members) else { return false };
-        let listed = client.members().await.into_iter().flat_map(|found| found.members);
-        let address = listed.filter(|member| member.node == node).find_map(|member| member.address);
+        let listed_members = client.members().await.into_iter().flat_map(|members| members.members);
+        let address = listed_members.filter(|member| member.node == node).find_map(|member| member.address);
         let is_running = match address.filter(|address| *address != own_address) {
             Some(address) => client.status(&address).await.is_ok_and(|status| status.node == node),
             None => false,
@@ -330,9 +333,9 @@ impl NodeFolder {
         let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
         let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
         // The node's own view is what is in question.
-        let remembered =
+        let other_addresses =
             file.addresses().into_iter().filter(|address| *address != file.runnable.advertise_address);
-        let client = open_client(&credentials, members.iter().cloned().chain(remembered).collect())?;
+        let client = open_client(&credentials, members.iter().cloned().chain(other_addresses).collect())?;
         Ok((client, file.runnable.advertise_address))
     }
 
@@ -349,20 +352,20 @@ impl NodeFolder {
         let started_at = Instant::now();
         let mut config = config.clone();
         let environment = || Environment::for_client().map_err(JoinError::Socket);
-        let earlier = NodeFile::read(&self.file())
+        let existing_file = NodeFile::read(&self.file())
             .ok()
             .filter(|file| file.runnable.advertise_address == config.address);
-        let bind = earlier
+        let bind = existing_file
             .map_or_else(|| template::bind_address(&config.address), |file| file.settings.bind_address);
         let inspection = config.inspect(&environment()?, &key, bind).await?;
-        let former = inspection.as_ref().and_then(|found| found.former.as_ref());
+        let former = inspection.as_ref().and_then(|inspection| inspection.former.as_ref());
         config.replaces = former.map(|former| former.node).or(config.replaces);
         config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
         let environment = environment()?;
         let welcome = tokio::select! {
             biased;
             welcome = config.enroll(&environment, &key) => welcome?,
-            never = self.sign(&config) => match never {},
+            never = self.sign_own_join(&config) => match never {},
         };
         Ok(Admission { key, inspection, welcome })
     }
@@ -370,20 +373,20 @@ impl NodeFolder {
     fn create_next_key(&self) -> Result<String, FolderError> {
         let key = generate_key()?;
         let _lock = self.lock()?;
-        self.write(NEXT_KEY, &key).map_err(|error| self.io_error(error))?;
+        self.write(NEXT_KEY_FILE, &key).map_err(|error| self.io_error(error))?;
         Ok(key)
     }
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
-    async fn sign(&self, config: &JoinConfig) -> ! {
-        let mut name = Caller::Operator.into();
+    async fn sign_own_join(&self, config: &JoinConfig) -> ! {
+        let mut principal = Caller::Operator.into();
         loop {
             sleep(SIGNING_INTERVAL).await;
-            let Ok(authority) = Authority::read(&self.path().join(AUTHORITY)) else { continue };
+            let Ok(authority) = Authority::read(&self.path().join(AUTHORITY_DIR)) else { continue };
             // If this fails, the join reports what it is waiting for.
-            match self.sign_as(name, &authority, config).await {
-                Some(DenialKind::Revoked) if name.name().is_none() => {
-                    name = SIGNER.parse().expect("a valid name")
+            match self.sign_as(principal, &authority, config).await {
+                Some(DenialKind::Revoked) if principal.name().is_none() => {
+                    principal = FALLBACK_SIGNER.parse().expect("a valid name")
                 }
                 Some(_) => sleep(REQUEST_TIMEOUT).await,
                 None => {}
@@ -394,11 +397,11 @@ impl NodeFolder {
     /// Signs once, as an operator whose certificate stays in memory. Returns the reason if the cluster denies that.
     async fn sign_as(
         &self,
-        name: Principal,
+        principal: Principal,
         authority: &Authority,
         config: &JoinConfig,
     ) -> Option<DenialKind> {
-        let credentials = authority.issue_lasting(name, config.token.cluster.clone()).ok()?;
+        let credentials = authority.issue_without_expiry(principal, config.token.cluster.clone()).ok()?;
         let credentials = credentials.clone().trusted_by_file(&self.tls().ca).unwrap_or(credentials);
         let client = open_client(&credentials, config.members.clone()).ok()?;
         let signed = client.sign_pending_joins(authority).await;
@@ -418,14 +421,14 @@ impl NodeFolder {
             welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
         peers.sort();
         peers.dedup();
-        let former = inspection.and_then(|found| found.former.as_ref());
+        let former = inspection.and_then(|inspection| inspection.former.as_ref());
         let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
         let is_learner = self.is_learner || former.is_some_and(|former| !former.votes);
-        let mut changes = template::placement(rack, is_learner);
+        let mut changes = template::placement_settings(rack, is_learner);
         let text = match fs::read(self.file()) {
-            Ok(earlier) => {
+            Ok(existing_bytes) => {
                 let settings = NodeFile::read(&self.file())?.settings;
-                changes.extend(template::identity(
+                changes.extend(template::successor_settings(
                     &settings,
                     &self.tls(),
                     welcome.node,
@@ -437,26 +440,29 @@ impl NodeFolder {
                 if inspection.is_some() && !is_learner && !settings.votes {
                     changes.push(template::setting(Some("raft"), "learner", &false));
                 }
-                let text = decode(&earlier).unwrap_or_default();
-                template::change(&text, &changes).or_else(|| {
-                    tracing::warn!("{FILE} was regenerated; your previous version is in {FILE}.earlier");
-                    self.write(&format!("{FILE}.earlier"), earlier).ok()?;
-                    template::change(&template::spelled_out(&text)?, &changes)
+                let text = decode(&existing_bytes).unwrap_or_default();
+                template::apply_settings(&text, &changes).or_else(|| {
+                    tracing::warn!(
+                        "{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier"
+                    );
+                    self.write(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
+                    template::apply_settings(&template::with_all_keys(&text)?, &changes)
                 })
             }
             Err(_) => {
-                let text = template::write(welcome.node, &config.address, &peers, &welcome.settings, options);
-                template::change(&text, &changes)
+                let text =
+                    template::render(welcome.node, &config.address, &peers, &welcome.settings, options);
+                template::apply_settings(&text, &changes)
             }
         };
-        let invalid = || {
+        let invalid_config = || {
             FolderError::Invalid(format!(
-                "cannot make a valid {FILE} from these options and the cluster's settings"
+                "cannot make a valid {CONFIG_FILE} from these options and the cluster's settings"
             ))
         };
-        let mut inherited = template::basic(&welcome.settings);
-        inherited.extend(inspection.iter().flat_map(|found| found.settings.clone()));
-        Ok(template::inherit(&text.ok_or_else(invalid)?, &inherited))
+        let mut inherited = template::basic_settings(&welcome.settings);
+        inherited.extend(inspection.iter().flat_map(|inspection| inspection.settings.clone()));
+        Ok(template::inherit(&text.ok_or_else(invalid_config)?, &inherited))
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
@@ -467,49 +473,55 @@ impl NodeFolder {
         welcome: &Welcome,
         text: &str,
     ) -> Result<Vec<PathBuf>, FolderError> {
-        let earlier = NodeFile::read(&self.file()).ok();
-        let data =
-            earlier.as_ref().map_or_else(|| self.path().join("data"), |file| file.runnable.data_dir.clone());
-        let former = earlier.map(|file| file.settings.node_id).filter(|former| *former != welcome.node);
-        let _unused = SystemFolder::claim(&data)?;
-        let write = || {
-            let mut kept = Vec::from_iter(self.keep_former_files(key, former)?);
+        let existing_file = NodeFile::read(&self.file()).ok();
+        let data_dir = existing_file
+            .as_ref()
+            .map_or_else(|| self.path().join("data"), |file| file.runnable.data_dir.clone());
+        let former = existing_file.map(|file| file.settings.node_id).filter(|former| *former != welcome.node);
+        let _data_lock = SystemFolder::claim(&data_dir)?;
+        let write_files = || {
+            let mut kept_dirs = Vec::from_iter(self.keep_former_files(key, former)?);
             if let Some(former) = former {
                 // From here on, the former node counts as lost.
-                self.write(MARKER, former.to_string())?;
-                kept.extend(set_aside(&data, former)?);
+                self.write(MARKER_FILE, former.to_string())?;
+                kept_dirs.extend(move_data_aside(&data_dir, former)?);
             }
             self.write("ca.pem", certificates_in_pem(&welcome.authorities))?;
             self.write("node.pem", certificates_in_pem(welcome.chain()))?;
             self.write("node.key", key)?;
-            remove_if_present(&self.path().join(FIRST_TOKEN))?;
-            self.finish_setup(lock, text, &data)?;
-            remove_if_present(&self.path().join(NEXT_KEY)).map(|()| kept)
+            remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
+            self.finish_setup(lock, text, &data_dir)?;
+            remove_if_present(&self.path().join(NEXT_KEY_FILE)).map(|()| kept_dirs)
         };
-        write().map_err(|error| self.io_error(error))
+        write_files().map_err(|error| self.io_error(error))
     }
 
     /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
-    pub(super) fn keep_former_files(&self, key: &str, former: Option<NodeId>) -> io::Result<Option<PathBuf>> {
-        let Some(old) = fs::read(self.path().join("node.key")).ok().filter(|old| old != key.as_bytes())
+    pub(super) fn keep_former_files(
+        &self,
+        new_key: &str,
+        former: Option<NodeId>,
+    ) -> io::Result<Option<PathBuf>> {
+        let Some(former_key) =
+            fs::read(self.path().join("node.key")).ok().filter(|former_key| former_key != new_key.as_bytes())
         else {
             return Ok(None);
         };
-        let mut name =
+        let mut dir_name =
             former.map_or(format!("{FORMER_PREFIX}node"), |former| format!("{FORMER_PREFIX}{former}"));
-        while let Ok(kept) = fs::read(self.path().join(&name).join("node.key")) {
-            if kept == old {
-                return Ok(Some(self.path().join(name)));
+        while let Ok(kept_key) = fs::read(self.path().join(&dir_name).join("node.key")) {
+            if kept_key == former_key {
+                return Ok(Some(self.path().join(dir_name)));
             }
-            name.push('+');
+            dir_name.push('+');
         }
-        fs::create_dir_all(self.path().join(&name))?;
-        for file in [FILE, "ca.pem", "node.pem", "node.key"] {
+        fs::create_dir_all(self.path().join(&dir_name))?;
+        for file in [CONFIG_FILE, "ca.pem", "node.pem", "node.key"] {
             if let Ok(content) = fs::read(self.path().join(file)) {
-                self.write(&format!("{name}/{file}"), content)?;
+                self.write(&format!("{dir_name}/{file}"), content)?;
             }
         }
-        Ok(Some(self.path().join(name)))
+        Ok(Some(self.path().join(dir_name)))
     }
 
     /// Returns the paths at which `init`, `join` and `restore` put the certificates of the node.
@@ -520,19 +532,19 @@ impl NodeFolder {
 }
 
 /// Moves the data of a former node into a subdirectory, which also works in a mount point and behind a symbolic link.
-fn set_aside(data: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
-    if !has_store(data)? {
+fn move_data_aside(data_dir: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
+    if !has_store(data_dir)? {
         return Ok(None);
     }
-    let aside = data.join(format!("{REMOVED_PREFIX}{former}"));
-    fs::create_dir_all(&aside)?;
-    for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
+    let removed_dir = data_dir.join(format!("{REMOVED_PREFIX}{former}"));
+    fs::create_dir_all(&removed_dir)?;
+    for entry in fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()? {
         if !is_permanent_entry(&entry.file_name().to_string_lossy()) {
-            fs::rename(entry.path(), aside.join(entry.file_name()))?;
+            fs::rename(entry.path(), removed_dir.join(entry.file_name()))?;
         }
     }
-    super::folder::sync(&aside)?;
-    super::folder::sync(data).map(|()| Some(aside))
+    super::folder::sync(&removed_dir)?;
+    super::folder::sync(data_dir).map(|()| Some(removed_dir))
 }
 
 pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
@@ -578,8 +590,8 @@ async fn first_lineage(client: &Client, addresses: &[PeerName]) -> Option<Lineag
             }
         });
     }
-    while let Some(answer) = requests.join_next().await {
-        if let Ok(Some(lineage)) = answer {
+    while let Some(response) = requests.join_next().await {
+        if let Ok(Some(lineage)) = response {
             return Some(lineage);
         }
     }

@@ -4,23 +4,23 @@ use std::path::Path;
 use std::{fs, io};
 
 /// The configuration file.
-pub(super) const FILE: &str = "node.yaml";
+pub(super) const CONFIG_FILE: &str = "node.yaml";
 /// Names next to the file: the CA directory, the request that registers the first token, and the marker of `init` and
 /// `join`.
-pub(super) const AUTHORITY: &str = "authority";
-pub(super) const FIRST_TOKEN: &str = "first-token.pub";
-pub(super) const MARKER: &str = "enrolled";
+pub(super) const AUTHORITY_DIR: &str = "authority";
+pub(super) const FIRST_TOKEN_FILE: &str = "first-token.pub";
+pub(super) const MARKER_FILE: &str = "enrolled";
 /// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
 pub(super) const REMOVED_PREFIX: &str = "removed-";
 
 /// Returns whether a name in a data directory stays there when the node's data is set aside.
 pub(super) fn is_permanent_entry(name: &str) -> bool {
-    [MARKER, "lock", "lost+found"].contains(&name) || name.starts_with(REMOVED_PREFIX)
+    [MARKER_FILE, "lock", "lost+found"].contains(&name) || name.starts_with(REMOVED_PREFIX)
 }
 
 /// Returns whether a directory holds anything that a node has stored.
-pub(super) fn has_store(data: &Path) -> io::Result<bool> {
-    let entries = match fs::read_dir(data) {
+pub(super) fn has_store(data_dir: &Path) -> io::Result<bool> {
+    let entries = match fs::read_dir(data_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };

@@ -25,23 +25,23 @@ macro_rules! keys {
             $($(#[$of_request])? $request: Option<Spanned<u64>>,)*
         }
 
-        fn read_connections(given: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
-            let millis = saturating_u64(default.frame_timeout.as_millis());
+        fn read_connections(section: &Section, default: ConnectionLimits) -> Result<ConnectionLimits, ConfigError> {
+            let default_timeout_ms = saturating_u64(default.frame_timeout.as_millis());
             Ok(ConnectionLimits {
-                $($connection: number(stringify!($connection), &given.$connection, default.$connection)?,)*
-                frame_timeout: Duration::from_millis(number("frame_timeout_ms", &given.frame_timeout_ms, millis)?),
+                $($connection: positive_or(stringify!($connection), &section.$connection, default.$connection)?,)*
+                frame_timeout: Duration::from_millis(positive_or("frame_timeout_ms", &section.frame_timeout_ms, default_timeout_ms)?),
             })
         }
 
-        fn read_requests(given: &Section, default: Limits) -> Result<Limits, ConfigError> {
-            Ok(Limits { $($request: number(stringify!($request), &given.$request, default.$request)?,)* ..default })
+        fn read_requests(section: &Section, default: Limits) -> Result<Limits, ConfigError> {
+            Ok(Limits { $($request: positive_or(stringify!($request), &section.$request, default.$request)?,)* ..default })
         }
 
-        /// Passes each key and its value to `line`.
-        pub(super) fn list(connections: &ConnectionLimits, limits: &Limits, mut line: impl FnMut(&str, &dyn Display)) {
-            $(line(stringify!($connection), &connections.$connection);)*
-            line("frame_timeout_ms", &connections.frame_timeout.as_millis());
-            $(line(stringify!($request), &limits.$request);)*
+        /// Passes each key and its value to `visit`.
+        pub(super) fn list(connections: &ConnectionLimits, limits: &Limits, mut visit: impl FnMut(&str, &dyn Display)) {
+            $(visit(stringify!($connection), &connections.$connection);)*
+            visit("frame_timeout_ms", &connections.frame_timeout.as_millis());
+            $(visit(stringify!($request), &limits.$request);)*
         }
     };
 }
@@ -57,11 +57,11 @@ keys! {
 }
 
 /// Returns the budget from which the other keys take their defaults.
-pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, ConfigError> {
-    let Some(given) = given else { return Ok(MemoryBudget::MIN) };
+pub(super) fn memory_budget(configured: Option<&Spanned<u64>>) -> Result<MemoryBudget, ConfigError> {
+    let Some(configured) = configured else { return Ok(MemoryBudget::MIN) };
     let problem = format!("too small for a node: use at least {} bytes (128 MiB)", MemoryBudget::MIN.bytes());
-    MemoryBudget::new(to_usize(given.value))
-        .ok_or_else(|| invalid_value("cluster.memory_bytes", given, &problem))
+    MemoryBudget::new(to_usize(configured.value))
+        .ok_or_else(|| invalid_value("cluster.memory_bytes", configured, &problem))
 }
 
 impl Section {
@@ -77,14 +77,17 @@ impl Section {
 }
 
 /// Returns the limits on connections.
-pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
-    let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;
+pub(super) fn connection_limits(
+    section: &Section,
+    memory: MemoryBudget,
+) -> Result<ConnectionLimits, ConfigError> {
+    let mut limits = read_connections(section, memory.connections(ConnectionLimits::default()))?;
     let connections_max = limits.connections_max;
-    let clients = limits.client_connections_max;
-    match &given.client_connections_max {
+    let client_connections_max = limits.client_connections_max;
+    match &section.client_connections_max {
         // By default, a quarter of the connections is reserved for nodes.
-        None => limits.client_connections_max = clients.min(connections_max / 4 * 3).max(1),
-        Some(configured) if clients >= connections_max => {
+        None => limits.client_connections_max = client_connections_max.min(connections_max / 4 * 3).max(1),
+        Some(configured) if client_connections_max >= connections_max => {
             let problem = format!(
                 "no connection is left for nodes: use less than connections_max, which is {connections_max}"
             );
@@ -92,7 +95,7 @@ pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<Co
         }
         Some(_) => {}
     }
-    match &given.callers_bytes_max {
+    match &section.callers_bytes_max {
         Some(configured) if limits.callers_bytes_max < CALLERS_BYTES_MIN => {
             let problem =
                 format!("two responses of maximum size need {CALLERS_BYTES_MIN} bytes: use at least that");
@@ -103,9 +106,9 @@ pub(super) fn of_connections(given: &Section, memory: MemoryBudget) -> Result<Co
 }
 
 /// Returns `limits` with the limits on requests from the file.
-pub(super) fn of_requests(given: &Section, limits: Limits) -> Result<Limits, ConfigError> {
-    let limits = read_requests(given, limits)?;
-    if let Some(configured) = &given.command_bytes_max
+pub(super) fn request_limits(section: &Section, limits: Limits) -> Result<Limits, ConfigError> {
+    let limits = read_requests(section, limits)?;
+    if let Some(configured) = &section.command_bytes_max
         && limits.command_bytes_max > COMMAND_BYTES_MAX
     {
         let problem = format!("a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes");
@@ -120,10 +123,14 @@ const CALLERS_BYTES_MIN: usize = 2 * FRAME_BYTES_MAX + 1024 * 1024;
 const COMMAND_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 /// Returns a number of 1 or more that fits into `T`.
-fn number<T: TryFrom<u64>>(key: &str, given: &Option<Spanned<u64>>, default: T) -> Result<T, ConfigError> {
+fn positive_or<T: TryFrom<u64>>(
+    key: &str,
+    configured: &Option<Spanned<u64>>,
+    default: T,
+) -> Result<T, ConfigError> {
     let key = format!("cluster.limits.{key}");
-    check_positive(&key, given.as_ref())?;
-    let Some(given) = given else { return Ok(default) };
-    T::try_from(given.value)
-        .map_err(|_| invalid_value(&key, given, "the number is too large: use a smaller one"))
+    check_positive(&key, configured.as_ref())?;
+    let Some(configured) = configured else { return Ok(default) };
+    T::try_from(configured.value)
+        .map_err(|_| invalid_value(&key, configured, "the number is too large: use a smaller one"))
 }

@@ -16,8 +16,8 @@ use crate::base::id::PeerName;
 use crate::node::{Lineage, Members};
 use crate::quic::{Client, LocalAddress};
 
-const MEMBERS: &str = "members";
-const LINEAGE: &str = "lineage";
+const MEMBERS_CACHE: &str = "members";
+const LINEAGE_CACHE: &str = "lineage";
 
 impl NodeFile {
     /// Returns the addresses at which a client should look for the cluster: those in the file, followed by those of the
@@ -34,7 +34,7 @@ impl NodeFile {
     }
 
     pub(super) fn remembered_members(&self) -> impl Iterator<Item = PeerName> {
-        let texts = self.cache_paths(MEMBERS).map(|path| fs::read_to_string(path).unwrap_or_default());
+        let texts = self.cache_paths(MEMBERS_CACHE).map(|path| fs::read_to_string(path).unwrap_or_default());
         Vec::from_iter(texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.trim().parse().ok()))
             .into_iter()
     }
@@ -42,7 +42,10 @@ impl NodeFile {
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        self.cache_paths(LINEAGE).iter().rev().find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
+        self.cache_paths(LINEAGE_CACHE)
+            .iter()
+            .rev()
+            .find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
     }
 
     /// Prepares a new client for this node's cluster.
@@ -70,13 +73,13 @@ impl NodeFile {
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        let [next_to_file, _] = self.cache_paths(MEMBERS);
-        store(&next_to_file, &lines_of(members))
+        let [next_to_file, _] = self.cache_paths(MEMBERS_CACHE);
+        store(&next_to_file, &address_lines(members))
     }
 
     /// Does the same for the node itself, which can also use its data directory.
     pub(super) fn remember_own_members(&self, members: &Members) -> io::Result<()> {
-        self.store_own(MEMBERS, &lines_of(members))
+        self.store_with_fallback(MEMBERS_CACHE, &address_lines(members))
     }
 
     /// Stores the lineage of the cluster, as after a forced recovery.
@@ -85,19 +88,19 @@ impl NodeFile {
     ///
     /// Fails if neither the directory of the configuration file nor the data directory is writable.
     pub fn remember_lineage(&self, lineage: Lineage) -> io::Result<()> {
-        self.store_own(LINEAGE, &format!("{lineage}\n"))
+        self.store_with_fallback(LINEAGE_CACHE, &format!("{lineage}\n"))
     }
 
     /// Forgets the lineage, because the node begins without the data of that cluster.
     pub(super) fn forget_lineage(&self) {
-        for path in self.cache_paths(LINEAGE) {
+        for path in self.cache_paths(LINEAGE_CACHE) {
             let _ = fs::remove_file(path);
         }
     }
 
     /// Forgets the members and the lineage, and stores that of a restored cluster instead.
     pub(super) fn reset_caches(&self, lineage: Option<Lineage>) {
-        for path in self.cache_paths(MEMBERS) {
+        for path in self.cache_paths(MEMBERS_CACHE) {
             let _ = fs::remove_file(path);
         }
         self.forget_lineage();
@@ -106,12 +109,12 @@ impl NodeFile {
         }
     }
 
-    fn store_own(&self, name: &str, text: &str) -> io::Result<()> {
-        let [next_to_file, in_data] = self.cache_paths(name);
+    fn store_with_fallback(&self, name: &str, text: &str) -> io::Result<()> {
+        let [next_to_file, in_data_dir] = self.cache_paths(name);
         if store(&next_to_file, text).is_err() {
-            return store(&in_data, text);
+            return store(&in_data_dir, text);
         }
-        let _ = fs::remove_file(&in_data);
+        let _ = fs::remove_file(&in_data_dir);
         Ok(())
     }
 
@@ -121,7 +124,7 @@ impl NodeFile {
     }
 }
 
-fn lines_of(members: &Members) -> String {
+fn address_lines(members: &Members) -> String {
     let addresses = members.members.iter().filter_map(|member| member.address.as_ref());
     addresses.flat_map(|address| [address.as_str(), "\n"]).collect()
 }

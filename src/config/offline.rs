@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
 use super::founding::write_founding_record;
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE};
 use super::survivors::{find_running, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
@@ -81,10 +81,10 @@ impl NodeFile {
     /// [`OfflineError`] if the node is running, if `out` exists, or if the database has no whole state of this node.
     pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
         let (mut storage, owner) = self.open_read_only(&machine)?;
-        let written = lock_output(out).and_then(|(folder, name)| {
+        let backup_result = lock_output(out).and_then(|(folder, name)| {
             back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
         });
-        Ok(written.map_err(|error| {
+        Ok(backup_result.map_err(|error| {
             if let BackupError::Io(error) = error { with_path(out, &error) } else { error }
         })?)
     }
@@ -101,11 +101,11 @@ impl NodeFile {
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(&self, mut machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
-        let open = || {
+        let open_backup = || {
             Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| with_path(from, &error))?))
         };
-        open()?.verify()?;
-        self.restore_backup(open()?.for_machine(&mut machine)?)
+        open_backup()?.verify()?;
+        self.restore_backup(open_backup()?.for_machine(&mut machine)?)
     }
 
     /// Restores an open backup, like [`restore`](Self::restore). Call [`begin_restore`](Self::begin_restore) before you open it.
@@ -118,7 +118,7 @@ impl NodeFile {
     /// members still answers.
     pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
-        if let Some(folder) = self.folder_for(&backup)? {
+        if let Some(folder) = self.folder_to_set_up(&backup)? {
             return folder.restore(backup, &Default::default());
         }
         let owner = self.owner()?;
@@ -168,7 +168,7 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if it is of another node, or if the certificate cannot be read.
     pub fn check_backup(&self, backup: &Backup<impl Read>) -> Result<(), OfflineError> {
-        self.folder_for(backup).map(drop)
+        self.folder_to_set_up(backup).map(drop)
     }
 
     /// Checks a backup like [`check_backup`](Self::check_backup), and returns it with the owner that it gets in this directory.
@@ -177,20 +177,26 @@ impl NodeFile {
     ///
     /// Fails like [`check_backup`](Self::check_backup).
     pub fn adopt_backup<R: Read>(&self, backup: Backup<R>) -> Result<Backup<R>, OfflineError> {
-        if self.folder_for(&backup)?.is_some() { Ok(backup) } else { Ok(backup.for_owner(&self.owner()?)?) }
+        if self.folder_to_set_up(&backup)?.is_some() {
+            Ok(backup)
+        } else {
+            Ok(backup.for_owner(&self.owner()?)?)
+        }
     }
 
     /// Returns the node's directory if a restore must write more than the data.
-    fn folder_for(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
-        let has = |name| self.path.with_file_name(name).exists();
-        let expected = self.owner();
-        let is_ready =
-            expected.as_ref().is_ok_and(|expected| backup.check_owner(expected).is_ok()) && !has(FIRST_TOKEN);
-        let is_set_up_by_init = || self.path.ends_with(FILE) && has(MARKER) && has(AUTHORITY);
-        if !is_ready && is_set_up_by_init() {
+    fn folder_to_set_up(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
+        let has_sibling = |name| self.path.with_file_name(name).exists();
+        let expected_owner = self.owner();
+        let needs_only_data =
+            expected_owner.as_ref().is_ok_and(|expected_owner| backup.check_owner(expected_owner).is_ok())
+                && !has_sibling(FIRST_TOKEN_FILE);
+        let is_set_up_by_init =
+            || self.path.ends_with(CONFIG_FILE) && has_sibling(MARKER_FILE) && has_sibling(AUTHORITY_DIR);
+        if !needs_only_data && is_set_up_by_init() {
             return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
         }
-        backup.check_owner(&expected?)?;
+        backup.check_owner(&expected_owner?)?;
         Ok(None)
     }
 
@@ -224,7 +230,7 @@ impl NodeFile {
         }
         check_restored(&folder)?;
         if let Some(stored) = machine.stored() {
-            stored.default_to(&self.runnable.data_dir);
+            stored.set_default_directory(&self.runnable.data_dir);
         }
         Ok((SegmentStorage::resume(folder, &owner, 0, |_| {})?, owner))
     }
@@ -302,11 +308,11 @@ impl NodeFile {
         if is_independent {
             return check_addresses(addresses, true, &credentials, self.own_address()?);
         }
-        let found = find_running(&credentials, addresses, |address, status| match status {
+        let obstacle = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
             None => Some(OfflineError::RefusedByMember(address)),
         });
-        found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
+        obstacle.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
     }
 
     /// Stores the lineage after a recovery, and forgets the addresses of the former members.
@@ -316,38 +322,39 @@ impl NodeFile {
     }
 }
 
-/// Checks that no node answers at `target`, and that no member of the backup does unless the restore is independent and elsewhere.
+/// Checks that no node answers at `own_address`, and that no member of the backup does unless the restore is independent and elsewhere.
 pub(super) fn check_none_answers(
     backup: &Backup<impl Read>,
     credentials: &Credentials,
-    target: &PeerName,
+    own_address: &PeerName,
 ) -> Result<(), OfflineError> {
     let members = backup.member_addresses().map_err(BackupError::from)?;
-    check_addresses(members, backup.is_independent(), credentials, target)
+    check_addresses(members, backup.is_independent(), credentials, own_address)
 }
 
 fn check_addresses(
     mut members: Vec<PeerName>,
     is_independent: bool,
     credentials: &Credentials,
-    target: &PeerName,
+    own_address: &PeerName,
 ) -> Result<(), OfflineError> {
     // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
-    if is_independent && !members.contains(target) {
+    if is_independent && !members.contains(own_address) {
         members.clear();
     }
-    let addresses = members.iter().filter(|address| *address != target).chain([target]).cloned().collect();
-    let found = find_running(credentials, addresses, |address, status| {
+    let addresses =
+        members.iter().filter(|address| *address != own_address).chain([own_address]).cloned().collect();
+    let obstacle = find_running(credentials, addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
-        if address != *target && status.is_some_and(|status| status.formation.cluster().is_none()) {
+        if address != *own_address && status.is_some_and(|status| status.formation.cluster().is_none()) {
             None
         } else if !members.contains(&address) {
             Some(OfflineError::AddressTaken(address))
         } else if is_independent {
-            Some(OfflineError::AddressOfMember(target.clone()))
+            Some(OfflineError::AddressOfMember(own_address.clone()))
         } else {
             Some(OfflineError::StillRuns(address))
         }
     });
-    found.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
+    obstacle.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
 }

@@ -105,7 +105,7 @@ pub(super) struct Parsed {
 
 impl Parsed {
     pub(super) fn read(text: &str, dir: &Path) -> Result<Parsed, ConfigError> {
-        let cluster = read(text)?.cluster;
+        let cluster = parse_yaml(text)?.cluster;
         let scrub_rate = cluster.partitioning.as_ref().and_then(|section| section.scrub_bytes_per_s.as_ref());
         let options = StartOptions {
             priority: cluster.raft.priority,
@@ -128,32 +128,34 @@ impl Settings {
     }
 
     fn of_section(cluster: Cluster, dir: &Path) -> Result<Settings, ConfigError> {
-        let (node_id, bind_address) = required(&cluster)?;
-        let timing = timing(&cluster.raft)?;
-        let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
-        let limits = limits::of_requests(
+        let (node_id, bind_address) = required_keys(&cluster)?;
+        let timing = read_timing(&cluster.raft)?;
+        let memory = limits::memory_budget(cluster.memory_bytes.as_ref())?;
+        let limits = limits::request_limits(
             &cluster.limits,
             raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
         )?;
-        let connections = limits::of_connections(&cluster.limits, memory)?;
+        let connections = limits::connection_limits(&cluster.limits, memory)?;
         let metrics_address = cluster.metrics_address.as_ref();
-        let metrics_address =
-            metrics_address.map(|given| listen_address("cluster.metrics_address", given)).transpose()?;
+        let metrics_address = metrics_address
+            .map(|configured| listen_address("cluster.metrics_address", configured))
+            .transpose()?;
         let partitioning = cluster.partitioning.as_ref();
         let partitioning = partitioning
-            .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
+            .map(|configured| partitioning::read(configured, cluster.rack.as_deref(), memory))
             .transpose()?;
         let recorder = recorder::read(&cluster.recorder, memory)?;
         let node_id = NodeId::new(node_id.value)
             .ok_or_else(|| invalid_value("cluster.node_id", node_id, "0 is not a node id: use 1 or more"))?;
         let name = cluster.name.as_ref().map(|name| parse_name("cluster.name", name)).transpose()?;
         let bind_address = listen_address("cluster.bind_address", bind_address)?;
-        let advertise_address = advertise_address(&cluster, bind_address)?;
-        let peers = peers(&cluster.raft, advertise_address.as_ref())?;
-        let gossip = gossip(&cluster, bind_address)?;
+        let advertise_address = read_advertise_address(&cluster, bind_address)?;
+        let peers = read_peers(&cluster.raft, advertise_address.as_ref())?;
+        let gossip = read_gossip(&cluster, bind_address)?;
         let tls = cluster.tls.as_ref().map(|tls| tls.read(dir)).transpose()?;
         let data_dir = cluster.data_dir.as_ref();
-        let data_dir = data_dir.map(|given| paths::read("cluster.data_dir", given, dir)).transpose()?;
+        let data_dir =
+            data_dir.map(|configured| paths::read("cluster.data_dir", configured, dir)).transpose()?;
         let rack = cluster.rack;
         Ok(Settings {
             node_id,
@@ -177,35 +179,37 @@ impl Settings {
 }
 
 /// Parses the YAML. Converts an error of the parser into one that names the key and the line.
-fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
-    let mut path = None;
+fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
+    let mut key_path = None;
     // Templates often quote numbers and booleans, and the application's own keys may have tags.
     let options = serde_saphyr::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false };
     let file = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {
-            path = Some(error.path().to_string());
+            key_path = Some(error.path().to_string());
             error.into_inner()
         })
     });
     file.map_err(|error| {
         let error = error.without_snippet();
-        let path = path.filter(|path| path != ".");
-        let key = path.map_or("the file".to_owned(), |path| path.trim_end_matches(".value").to_owned());
+        let key_path = key_path.filter(|key_path| key_path != ".");
+        let key =
+            key_path.map_or("the file".to_owned(), |key_path| key_path.trim_end_matches(".value").to_owned());
         let line = error.location().map(|location| location.line());
         if !has_cluster_section(text) {
             return not_a_node_file(text, line);
         }
-        let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
-        let source = number.checked_sub(1).and_then(|number| text.lines().nth(number));
-        let problem = explain(&error.to_string(), source);
+        let line_number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
+        let source_line = line_number.checked_sub(1).and_then(|line_number| text.lines().nth(line_number));
+        let problem = explain_error(&error.to_string(), source_line);
         // A short line of a key cannot be recognized without the other lines.
-        let is_of_key =
-            |source: &&str| !source.is_empty() && source.chars().all(is_base64) && find_key(text).is_some();
-        let hide = |quoted: &str| match source.map(str::trim).filter(is_of_key) {
-            Some(source) => redact(&quoted.replace(source, KEY_PLACEHOLDER)),
+        let is_part_of_private_key = |source_line: &&str| {
+            !source_line.is_empty() && source_line.chars().all(is_base64) && find_key(text).is_some()
+        };
+        let redact_key = |quoted: &str| match source_line.map(str::trim).filter(is_part_of_private_key) {
+            Some(source_line) => redact(&quoted.replace(source_line, KEY_PLACEHOLDER)),
             None => redact(quoted),
         };
-        ConfigError { key: hide(&key), line, problem: hide(&problem) }
+        ConfigError { key: redact_key(&key), line, problem: redact_key(&problem) }
     })
 }
 
@@ -232,8 +236,8 @@ fn not_a_node_file(text: &str, line: Option<u64>) -> ConfigError {
 /// A character that some editors insert instead of a space.
 const NO_BREAK_SPACE: char = '\u{a0}';
 
-/// Describes an error of the parser in terms of the file. `source` is the line that it refers to.
-fn explain(error: &str, source: Option<&str>) -> String {
+/// Describes an error of the parser in terms of the file. `source_line` is the line that it refers to.
+fn explain_error(error: &str, source_line: Option<&str>) -> String {
     let message = error.lines().next().unwrap_or_default();
     let message = message.rsplit_once(" at line ").map_or(message, |(message, _)| message);
     // The parser's advice is meant for programmers, not for the author of the file.
@@ -243,19 +247,19 @@ fn explain(error: &str, source: Option<&str>) -> String {
         "invalid u8" => "expected a whole number from 0 to 255",
         other => other,
     };
-    match source {
-        Some(source) if source.contains(NO_BREAK_SPACE) => {
+    match source_line {
+        Some(source_line) if source_line.contains(NO_BREAK_SPACE) => {
             format!(
                 "{message}; the line has a no-break space, which YAML does not accept as a space: replace it"
             )
         }
-        Some(source) => format!("{}; the line reads {:?}", redact(message), redact(source.trim())),
+        Some(source_line) => format!("{}; the line reads {:?}", redact(message), redact(source_line.trim())),
         None => message.to_owned(),
     }
 }
 
 /// Returns the two keys that have no default, or an error that names all that are missing.
-fn required(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
+fn required_keys(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), ConfigError> {
     if let Some(node_id) = &cluster.node_id
         && let Some(bind_address) = &cluster.bind_address
     {
@@ -275,20 +279,20 @@ fn required(cluster: &Cluster) -> Result<(&Spanned<u64>, &Spanned<String>), Conf
     })
 }
 
-fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
+fn read_timing(raft: &Raft) -> Result<Timing, ConfigError> {
     let default = Timing::default();
-    let millis = |given: &Option<Spanned<u64>>, default: Duration| {
-        given.as_ref().map_or(default, |given| Duration::from_millis(given.value))
+    let duration_or = |configured: &Option<Spanned<u64>>, default: Duration| {
+        configured.as_ref().map_or(default, |configured| Duration::from_millis(configured.value))
     };
-    let shortest = millis(&raft.election_timeout_min_ms, default.election_timeout.start);
-    let longest = millis(&raft.election_timeout_max_ms, default.election_timeout.end);
-    let heartbeat_interval = millis(&raft.heartbeat_interval_ms, default.heartbeat_interval);
-    let timing = Timing { election_timeout: shortest..longest, heartbeat_interval };
+    let timeout_min = duration_or(&raft.election_timeout_min_ms, default.election_timeout.start);
+    let timeout_max = duration_or(&raft.election_timeout_max_ms, default.election_timeout.end);
+    let heartbeat_interval = duration_or(&raft.heartbeat_interval_ms, default.heartbeat_interval);
+    let timing = Timing { election_timeout: timeout_min..timeout_max, heartbeat_interval };
     timing.validate().map_err(|error| {
         let min = raft.election_timeout_min_ms.as_ref();
         let max = raft.election_timeout_max_ms.as_ref();
         let heartbeat = raft.heartbeat_interval_ms.as_ref();
-        let (key, given) = match error {
+        let (key, configured) = match error {
             TimingError::HeartbeatTooShort(_) => ("cluster.raft.heartbeat_interval_ms", heartbeat),
             TimingError::TooLong(_) => ("cluster.raft.election_timeout_max_ms", max),
             TimingError::EmptyRange(_) | TimingError::TooFewHeartbeats { .. } => {
@@ -296,8 +300,8 @@ fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
             }
         };
         // The wrong key may be missing from the file and have its default. The error then has the line of a related key.
-        let first_given = [given, min, max, heartbeat].into_iter().flatten().next();
-        let line = first_given.and_then(|value| line_of(value.referenced));
+        let first_configured = [configured, min, max, heartbeat].into_iter().flatten().next();
+        let line = first_configured.and_then(|value| line_of(value.referenced));
         ConfigError { key: key.to_owned(), line, problem: error.to_string() }
     })?;
     Ok(timing)
@@ -306,12 +310,13 @@ fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
 fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
     check_positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
     check_positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
-    let given = |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
+    let value_or =
+        |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
     Ok(Limits {
-        snapshot_entries: given(&raft.snapshot_entries, default.snapshot_entries),
-        snapshot_bytes: given(&raft.snapshot_bytes, default.snapshot_bytes),
-        retained_bytes: given(&raft.retained_bytes, default.retained_bytes),
-        replace_after: Duration::from_secs(given(&raft.replace_after_s, default.replace_after.as_secs())),
+        snapshot_entries: value_or(&raft.snapshot_entries, default.snapshot_entries),
+        snapshot_bytes: value_or(&raft.snapshot_bytes, default.snapshot_bytes),
+        retained_bytes: value_or(&raft.retained_bytes, default.retained_bytes),
+        replace_after: Duration::from_secs(value_or(&raft.replace_after_s, default.replace_after.as_secs())),
         lease_reads: raft.lease_reads,
         ..default
     })
@@ -320,29 +325,29 @@ fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
 /// Default port for gossip.
 const GOSSIP_PORT: u16 = 7946;
 
-fn gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
-    let Some(given) = &cluster.gossip else { return Ok(None) };
-    let bind_port = given.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
-    if let Some(port) = given.bind_port.as_ref().filter(|port| port.value == 0) {
+fn read_gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
+    let Some(section) = &cluster.gossip else { return Ok(None) };
+    let bind_port = section.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
+    if let Some(port) = section.bind_port.as_ref().filter(|port| port.value == 0) {
         return Err(invalid_value("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
     }
     if bind_port == bind.port() {
         let key = "cluster.gossip.bind_port";
         let problem = "this is the port of bind_address: gossip needs another one".to_owned();
-        let line = given.bind_port.as_ref().and_then(|port| line_of(port.referenced));
+        let line = section.bind_port.as_ref().and_then(|port| line_of(port.referenced));
         return Err(ConfigError { key: key.to_owned(), line, problem });
     }
     let zone = cluster.rack.as_deref().map_or(0, zone_of);
-    let known_peers = known_peers(cluster, given, bind_port)?;
-    let timing = gossip_timing(given)?;
+    let known_peers = known_peers(cluster, section, bind_port)?;
+    let timing = gossip_timing(section)?;
     Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
 }
 
 fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet<PeerName>, ConfigError> {
-    let key = |number: usize| format!("cluster.gossip.known_peers[{number}]");
-    let given = gossip.known_peers.iter().enumerate();
+    let key = |index: usize| format!("cluster.gossip.known_peers[{index}]");
+    let configured_peers = gossip.known_peers.iter().enumerate();
     let mut peers: BTreeSet<PeerName> =
-        given.map(|(number, peer)| parse_name(&key(number), peer)).collect::<Result<_, _>>()?;
+        configured_peers.map(|(index, peer)| parse_name(&key(index), peer)).collect::<Result<_, _>>()?;
     if peers.is_empty() {
         let hosts =
             cluster.raft.peers.iter().filter_map(|peer| peer.value.rsplit_once(':').map(|(host, _)| host));
@@ -353,18 +358,22 @@ fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet
 
 fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     let default = swim::Timing::LAN;
-    let given = gossip.protocol_period_ms.as_ref();
-    let period = given.map_or(default.period, |given| Duration::from_millis(given.value));
-    let suspicion = gossip.suspect_timeout_ms.as_ref().map(|given| Duration::from_millis(given.value));
+    let configured_period = gossip.protocol_period_ms.as_ref();
+    let period = configured_period
+        .map_or(default.period, |configured_period| Duration::from_millis(configured_period.value));
+    let suspicion_min = gossip
+        .suspect_timeout_ms
+        .as_ref()
+        .map(|configured_period| Duration::from_millis(configured_period.value));
     let timing = swim::Timing {
         period,
         probe_timeout: default.probe_timeout.min(period / 2),
-        suspicion_min: suspicion.filter(|suspicion| !suspicion.is_zero()),
+        suspicion_min: suspicion_min.filter(|suspicion_min| !suspicion_min.is_zero()),
         ..default
     };
     timing.validate().map_err(|error| ConfigError {
         key: "cluster.gossip.protocol_period_ms".to_owned(),
-        line: given.and_then(|given| line_of(given.referenced)),
+        line: configured_period.and_then(|configured_period| line_of(configured_period.referenced)),
         problem: error.to_string(),
     })?;
     Ok(timing)
@@ -376,34 +385,39 @@ fn zone_of(rack: &str) -> u16 {
     u16::try_from(hash % 65_535 + 1).expect("at most 65535")
 }
 
-fn listen_address(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
+fn listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
     let problem =
-        format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", given.value);
-    let address: SocketAddr = given.value.parse().map_err(|_| invalid_value(key, given, &problem))?;
+        format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", configured.value);
+    let address: SocketAddr =
+        configured.value.parse().map_err(|_| invalid_value(key, configured, &problem))?;
     if address.port() == 0 {
-        return Err(invalid_value(key, given, "peers cannot connect to port 0: use 1 to 65535"));
+        return Err(invalid_value(key, configured, "peers cannot connect to port 0: use 1 to 65535"));
     }
     Ok(address)
 }
 
-fn advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
+fn read_advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
     match &cluster.advertise_address {
-        Some(given) => parse_name("cluster.advertise_address", given).map(Some),
+        Some(configured) => parse_name("cluster.advertise_address", configured).map(Some),
         None if bind.ip().is_unspecified() => Ok(None),
         None => Ok(bind.to_string().parse().ok()),
     }
 }
 
-fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, ConfigError> {
+fn read_peers(raft: &Raft, own_address: Option<&PeerName>) -> Result<BTreeSet<PeerName>, ConfigError> {
     let mut peers = BTreeSet::new();
-    for (number, given) in raft.peers.iter().enumerate() {
-        let key = format!("cluster.raft.peers[{number}]");
-        let peer: PeerName = parse_name(&key, given)?;
-        if own == Some(&peer) {
-            return Err(invalid_value(&key, given, "this is the node itself: list only the other nodes"));
+    for (index, configured) in raft.peers.iter().enumerate() {
+        let key = format!("cluster.raft.peers[{index}]");
+        let peer: PeerName = parse_name(&key, configured)?;
+        if own_address == Some(&peer) {
+            return Err(invalid_value(
+                &key,
+                configured,
+                "this is the node itself: list only the other nodes",
+            ));
         }
         if !peers.insert(peer) {
-            return Err(invalid_value(&key, given, "this peer is listed twice: list each once"));
+            return Err(invalid_value(&key, configured, "this peer is listed twice: list each once"));
         }
     }
     Ok(peers)
@@ -411,18 +425,18 @@ fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, Conf
 
 fn parse_name<T: core::str::FromStr<Err = crate::base::id::NameError>>(
     key: &str,
-    given: &Spanned<String>,
+    configured: &Spanned<String>,
 ) -> Result<T, ConfigError> {
-    given
+    configured
         .value
         .parse()
-        .map_err(|error: crate::base::id::NameError| invalid_value(key, given, &error.to_string()))
+        .map_err(|error: crate::base::id::NameError| invalid_value(key, configured, &error.to_string()))
 }
 
 /// Returns the warnings that depend on which keys are written.
 fn key_warnings(cluster: &Cluster) -> Vec<String> {
     let has_zones = cluster.gossip.is_some() || cluster.partitioning.is_some();
-    let retains_more = cluster
+    let raises_retained_bytes = cluster
         .raft
         .retained_bytes
         .as_ref()
@@ -431,7 +445,7 @@ fn key_warnings(cluster: &Cluster) -> Vec<String> {
     if cluster.rack.is_some() && !has_zones {
         warnings.push("rack has no effect without the section gossip or partitioning".to_owned());
     }
-    if retains_more && cluster.memory_bytes.is_none() {
+    if raises_retained_bytes && cluster.memory_bytes.is_none() {
         warnings.push(format!(
             "raft.retained_bytes does not lift the other limit of the retained log, which is {} entries",
             Limits::default().retained_entries

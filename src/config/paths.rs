@@ -29,36 +29,36 @@ impl Tls {
 }
 
 /// Like [`read`], but also rejects a key in any other form, which is safe because the file must exist.
-fn read_pem_path(key: &str, given: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
-    if find_key(&given.value.to_string_lossy()).is_some() && !dir.join(&given.value).exists() {
+fn read_pem_path(key: &str, configured: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
+    if find_key(&configured.value.to_string_lossy()).is_some() && !dir.join(&configured.value).exists() {
         return Err(invalid_value(
             key,
-            given,
+            configured,
             "this is the content of a file: save it as a file, and name its path",
         ));
     }
-    read(key, given, dir)
+    read(key, configured, dir)
 }
 
 /// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.
-pub(super) fn read(key: &str, given: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
-    let text = given.value.to_string_lossy();
+pub(super) fn read(key: &str, configured: &Spanned<PathBuf>, dir: &Path) -> Result<PathBuf, ConfigError> {
+    let text = configured.value.to_string_lossy();
     if text.is_empty() {
         return Err(invalid_value(
             key,
-            given,
+            configured,
             "the path is empty: for the directory of this file, use \".\"",
         ));
     }
-    let path = dir.join(&given.value);
+    let path = dir.join(&configured.value);
     if text.contains("-----BEGIN") && !path.exists() {
-        return Err(invalid_value(key, given, "this is the content of a PEM file, and not a path"));
+        return Err(invalid_value(key, configured, "this is the content of a PEM file, and not a path"));
     }
-    let is_for_a_shell =
+    let has_shell_syntax =
         text.starts_with('~') || text.split('/').any(|part| part.starts_with('$') || part.contains("${"));
-    if is_for_a_shell && !path.exists() {
+    if has_shell_syntax && !path.exists() {
         let problem = format!("{text:?} is taken literally, without shell expansion: use the full path");
-        return Err(invalid_value(key, given, &problem));
+        return Err(invalid_value(key, configured, &problem));
     }
     Ok(path)
 }

@@ -11,7 +11,7 @@ use crate::quic::{Credentials, DATAGRAM_MAX, NodeBuilder};
 use crate::raft::Flow;
 
 /// Directory for flight recordings, inside the data directory.
-const FLIGHTS: &str = "flights";
+const FLIGHTS_DIR: &str = "flights";
 
 /// Converts the settings of a configuration file into a [`NodeBuilder`].
 ///
@@ -26,13 +26,14 @@ pub fn prepare(
 ) -> NodeBuilder {
     let bind = settings.bind_address;
     let config = config_of(&settings, &runnable, founds);
-    let gossip =
-        settings.gossip.map(|given| gossip(given, &runnable.advertise_address, bind.ip(), &credentials));
+    let gossip = settings
+        .gossip
+        .map(|section| gossip_config(section, &runnable.advertise_address, bind.ip(), &credentials));
     let config = Config { gossip, ..config };
-    let recorder = settings.recorder.map(|given| recorder::Settings {
-        bytes: given.bytes,
-        payloads: given.payloads,
-        ..recorder::Settings::in_folder(runnable.data_dir.join(FLIGHTS))
+    let recorder = settings.recorder.map(|section| recorder::Settings {
+        bytes: section.bytes,
+        payloads: section.payloads,
+        ..recorder::Settings::in_folder(runnable.data_dir.join(FLIGHTS_DIR))
     });
     let data_dir = runnable.data_dir;
     let limits = settings.connections;
@@ -52,17 +53,22 @@ pub(super) fn config_of(settings: &Settings, runnable: &Runnable, founds: bool) 
         flow: Flow::default(),
         votes: settings.votes,
         gossip: None,
-        partitioning: settings.partitioning.as_ref().map(|given| given.node.clone()),
+        partitioning: settings.partitioning.as_ref().map(|section| section.node.clone()),
     }
 }
 
 /// Returns the gossip configuration: the port of the file, on the host that other nodes dial.
-fn gossip(given: GossipSettings, address: &PeerName, bind: IpAddr, credentials: &Credentials) -> Gossip {
-    let GossipSettings { bind_port, known_peers, timing, zone } = given;
-    let name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
+fn gossip_config(
+    section: GossipSettings,
+    address: &PeerName,
+    bind: IpAddr,
+    credentials: &Credentials,
+) -> Gossip {
+    let GossipSettings { bind_port, known_peers, timing, zone } = section;
+    let own_name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
     let address = SocketAddr::new(gossip_ip(address.host(), bind), bind_port);
     let is_own =
-        |peer: &PeerName| name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
+        |peer: &PeerName| own_name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
     let seeds = known_peers.into_iter().filter(|peer| !is_own(peer)).collect();
     let cluster = credentials.identity().cluster.clone();
     Gossip { cluster, address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
@@ -73,8 +79,8 @@ fn gossip(given: GossipSettings, address: &PeerName, bind: IpAddr, credentials: 
 ///
 /// This does not resolve the host's own name, which may map to a host-local address or not resolve yet.
 fn gossip_ip(host: &str, bind: IpAddr) -> IpAddr {
-    let listens_there = |ip: &IpAddr| !ip.is_unspecified() && (bind.is_ipv6() || ip.is_ipv4());
-    match host.parse::<IpAddr>().ok().filter(listens_there) {
+    let is_reachable_through_bind = |ip: &IpAddr| !ip.is_unspecified() && (bind.is_ipv6() || ip.is_ipv4());
+    match host.parse::<IpAddr>().ok().filter(is_reachable_through_bind) {
         Some(ip) => ip,
         None if bind.is_loopback() => bind,
         None if bind.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),

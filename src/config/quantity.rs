@@ -7,8 +7,8 @@ use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
-const SECOND: u64 = 1000;
-const DAY: u64 = 86_400 * SECOND;
+const SECOND_MS: u64 = 1000;
+const DAY_MS: u64 = 86_400 * SECOND_MS;
 
 /// The reason why a text is no size or duration. It does not quote the text, which may be a key that was pasted by mistake.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -57,36 +57,37 @@ pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
 ///
 /// Fails if the text is no duration, or if its milliseconds overflow.
 pub fn parse_duration(text: &str) -> Result<Duration, QuantityError> {
-    parse_millis(text, SECOND).map(Duration::from_millis)
+    parse_millis(text, SECOND_MS).map(Duration::from_millis)
 }
 
-/// Parses a sum of terms. A number without a unit must stand alone, and counts `default` milliseconds.
-fn parse_millis(text: &str, default: u64) -> Result<u64, QuantityError> {
+/// Parses a sum of terms. A number without a unit must stand alone, and counts `default_unit_ms` milliseconds.
+fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> {
     let mut rest = text.trim();
-    let mut sum = None::<u64>;
+    let mut total_ms = None::<u64>;
     while !rest.is_empty() {
-        let (term, after) = Term::split(rest).ok_or(QuantityError::Duration)?;
+        let (term, after_term) = Term::split(rest).ok_or(QuantityError::Duration)?;
         let factor = match term.unit.to_ascii_lowercase().as_str() {
             // In `36.000`, the dot may separate thousands.
-            "" if sum.is_none() && after.is_empty() && term.fraction.is_empty() => default,
+            "" if total_ms.is_none() && after_term.is_empty() && term.fraction.is_empty() => default_unit_ms,
             "ms" | "msec" | "millisecond" | "milliseconds" => 1,
-            "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
+            "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
             // Many programs read `M` as months.
-            "m" | "min" | "mins" | "minute" | "minutes" if term.unit != "M" => 60 * SECOND,
-            "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND,
-            "d" | "day" | "days" => DAY,
-            "w" | "wk" | "week" | "weeks" => 7 * DAY,
-            "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY,
+            "m" | "min" | "mins" | "minute" | "minutes" if term.unit != "M" => 60 * SECOND_MS,
+            "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND_MS,
+            "d" | "day" | "days" => DAY_MS,
+            "w" | "wk" | "week" | "weeks" => 7 * DAY_MS,
+            "y" | "yr" | "yrs" | "year" | "years" => 365 * DAY_MS,
             _ => return Err(QuantityError::Duration),
         };
         let millis = term.times(factor)?;
         if !millis.is_exact {
             return Err(QuantityError::Fraction("milliseconds"));
         }
-        sum = Some(sum.unwrap_or_default().checked_add(millis.value).ok_or(QuantityError::Overflow)?);
-        rest = after;
+        total_ms =
+            Some(total_ms.unwrap_or_default().checked_add(millis.value).ok_or(QuantityError::Overflow)?);
+        rest = after_term;
     }
-    sum.ok_or(QuantityError::Duration)
+    total_ms.ok_or(QuantityError::Duration)
 }
 
 /// A decimal number with its unit.
@@ -106,15 +107,15 @@ struct Product {
 impl<'a> Term<'a> {
     /// Splits a text into its first term and the rest.
     fn split(text: &'a str) -> Option<(Term<'a>, &'a str)> {
-        let take = |text: &'a str, is_part: fn(char) -> bool| {
+        let split_while = |text: &'a str, is_part: fn(char) -> bool| {
             text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
         };
-        let (whole, rest) = take(text.strip_prefix('+').unwrap_or(text), |character| {
+        let (whole, rest) = split_while(text.strip_prefix('+').unwrap_or(text), |character| {
             character.is_ascii_digit() || character == '_'
         });
         let (fraction, rest) =
-            take(rest.strip_prefix('.').unwrap_or(rest), |character| character.is_ascii_digit());
-        let (unit, rest) = take(rest.trim_start(), char::is_alphabetic);
+            split_while(rest.strip_prefix('.').unwrap_or(rest), |character| character.is_ascii_digit());
+        let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
         if !whole.starts_with(|character: char| character.is_ascii_digit()) {
             return None;
         }
@@ -134,33 +135,33 @@ impl<'a> Term<'a> {
 }
 
 /// Reads the value of a key that is a size.
-pub(super) fn bytes<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(value, parse_size)
+pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(deserializer, parse_size)
 }
 
 /// Reads the value of a key that ends with `_ms`.
-pub(super) fn millis<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(value, |text| parse_millis(text, 1))
+pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(deserializer, |text| parse_millis(text, 1))
 }
 
 /// Reads the value of a key that ends with `_s`.
-pub(super) fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Spanned<u64>>, D::Error> {
-    read(value, |text| match parse_millis(text, SECOND)? {
-        millis if millis % SECOND == 0 => Ok(millis / SECOND),
+pub(super) fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Spanned<u64>>, D::Error> {
+    read(deserializer, |text| match parse_millis(text, SECOND_MS)? {
+        millis if millis % SECOND_MS == 0 => Ok(millis / SECOND_MS),
         _ => Err(QuantityError::Fraction("seconds")),
     })
 }
 
 fn read<'de, D: Deserializer<'de>>(
-    value: D,
+    deserializer: D,
     parse: fn(&str) -> Result<u64, QuantityError>,
 ) -> Result<Option<Spanned<u64>>, D::Error> {
-    let Some(given) = Option::<Spanned<Scalar>>::deserialize(value)? else { return Ok(None) };
-    let number = match given.value {
+    let Some(spanned) = Option::<Spanned<Scalar>>::deserialize(deserializer)? else { return Ok(None) };
+    let number = match spanned.value {
         Scalar::Number(number) => number,
         Scalar::Text(text) => parse(&text).map_err(D::Error::custom)?,
     };
-    Ok(Some(Spanned::new(number, given.referenced, given.defined)))
+    Ok(Some(Spanned::new(number, spanned.referenced, spanned.defined)))
 }
 
 enum Scalar {
@@ -169,8 +170,8 @@ enum Scalar {
 }
 
 impl<'de> Deserialize<'de> for Scalar {
-    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Scalar, D::Error> {
-        value.deserialize_any(ScalarVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Scalar, D::Error> {
+        deserializer.deserialize_any(ScalarVisitor)
     }
 }
 

@@ -37,8 +37,8 @@ impl Section {
 }
 
 /// Returns the settings, or `None` if the recorder is disabled.
-pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
-    let bytes = match &given.memory_bytes {
+pub(super) fn read(section: &Section, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
+    let bytes = match &section.memory_bytes {
         None => memory.recorder_bytes(),
         Some(configured) if configured.value < BYTES_MIN => {
             let problem = format!("too small: use at least {BYTES_MIN} bytes, or `enabled: false`");
@@ -46,7 +46,7 @@ pub(super) fn read(given: &Section, memory: MemoryBudget) -> Result<Option<Recor
         }
         Some(configured) => to_usize(configured.value),
     };
-    let settings = RecorderSettings { bytes, payloads: given.payloads.unwrap_or_default() };
-    let is_enabled = given.enabled.unwrap_or(true);
+    let settings = RecorderSettings { bytes, payloads: section.payloads.unwrap_or_default() };
+    let is_enabled = section.enabled.unwrap_or(true);
     Ok(is_enabled.then_some(settings))
 }

@@ -26,7 +26,7 @@ use super::directive::{ENROLLED, FOUNDED};
 use super::file::NodeFile;
 use super::folder::{FolderError, NodeFolder, sync};
 use super::joining::remove_if_present;
-use super::layout::{AUTHORITY, FILE, FIRST_TOKEN, MARKER};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, FIRST_TOKEN_FILE, MARKER_FILE};
 use super::offline::{OfflineError, check_none_answers};
 use super::settings::{Settings, check_address};
 use super::template::{self, NodeOptions};
@@ -59,26 +59,26 @@ pub struct RestoreOptions {
 }
 
 /// What the certificates of a restored node are made from.
-struct Sources {
+struct CertificateSources {
     /// Directory of the CA.
     authority: PathBuf,
     /// File with the CAs that the node is to trust.
-    trust: PathBuf,
+    trust_file: PathBuf,
     policy: Policy,
 }
 
-impl Sources {
+impl CertificateSources {
     /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
     fn name_for(&self, caller: Caller) -> Principal {
-        let default = Principal::from(caller);
+        let default_name = Principal::from(caller);
         let is_usable = |name: &Principal| {
             !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*name))
         };
-        if caller != Caller::Operator || is_usable(&default) {
-            return default;
+        if caller != Caller::Operator || is_usable(&default_name) {
+            return default_name;
         }
         let mut names = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
-        names.find(is_usable).unwrap_or(default)
+        names.find(is_usable).unwrap_or(default_name)
     }
 }
 
@@ -86,7 +86,7 @@ impl NodeFolder {
     /// Sets up the node of a backup in this directory, as the only voter of its cluster. It supersedes the cluster of the
     /// backup, unless it is [independent](Backup::independent).
     ///
-    /// The directory may be empty, fresh from [`found`](Self::found), or without its data. It receives a copy of the CA, and
+    /// The directory may be empty, fresh from [`existing`](Self::found), or without its data. It receives a copy of the CA, and
     /// certificates for the node, an operator and a client. An existing configuration file keeps its other settings, and files that
     /// are replaced are kept in a directory `earlier-N`. With your own state machine, call [`Backup::for_machine`]
     /// first.
@@ -102,8 +102,10 @@ impl NodeFolder {
         options: &RestoreOptions,
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
-        let earlier = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
-        if earlier.is_some() || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY))
+        let existing_file = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
+        if existing_file.is_some()
+            || options.authority.is_some()
+            || Authority::exists(&self.path().join(AUTHORITY_DIR))
         {
             // Otherwise the restore fails for lack of a CA, and `init` is the next step.
             self.begin_restore()?;
@@ -111,22 +113,24 @@ impl NodeFolder {
         backup.check_database()?;
         let owner = backup.owner().clone();
         let authority = self.authority_for(&owner, options)?;
-        let address = self.restored_address(&backup, earlier.as_ref(), options)?;
-        let text = ENROLLED.add_to(&self.restored_text(&owner, &address, earlier.as_ref(), options)?);
-        let data_dir = Settings::parse(&text, self.path()).ok().and_then(|settings| settings.data_dir);
-        let data = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
-        if earlier.is_none() && self.path().join(STAGED_FILE).exists() {
-            restart_restore(&data)?;
+        let address = self.restored_address(&backup, existing_file.as_ref(), options)?;
+        let config_text =
+            ENROLLED.add_to(&self.restored_text(&owner, &address, existing_file.as_ref(), options)?);
+        let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
+        let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
+        if existing_file.is_none() && self.path().join(STAGED_FILE).exists() {
+            restart_restore(&data_folder)?;
         }
-        check_vacant(&data)?;
+        check_vacant(&data_folder)?;
         let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
         let credentials = Authority::read(&authority).and_then(|authority| authority.issue(identity));
         let credentials = credentials.map_err(FolderError::from)?;
         // The node's own file may have the root and other issuing CAs, on which its clients rely.
-        let own_trust =
-            earlier.as_ref().map_or_else(|| self.path().join("ca.pem"), |file| file.runnable.tls.ca.clone());
-        let (trust, credentials) = match credentials.clone().trusted_by_file(&own_trust) {
-            Ok(credentials) => (own_trust, credentials),
+        let own_trust_file = existing_file
+            .as_ref()
+            .map_or_else(|| self.path().join("ca.pem"), |file| file.runnable.tls.ca.clone());
+        let (trust_file, credentials) = match credentials.clone().trusted_by_file(&own_trust_file) {
+            Ok(credentials) => (own_trust_file, credentials),
             Err(_) => (authority.join("ca.pem"), credentials),
         };
         check_none_answers(&backup, &credentials, &address)?;
@@ -134,50 +138,51 @@ impl NodeFolder {
         let lineage = survivor.lineage(owner.node);
         let policy = survivor.policy().unwrap_or_default();
         drop(survivor);
-        self.write_credentials(&owner, &Sources { authority, trust, policy }, &text)?;
+        self.write_credentials(&owner, &CertificateSources { authority, trust_file, policy }, &config_text)?;
         // A CA that is mounted read-only stays unmarked.
-        let _ = FOUNDED.append_to(&self.path().join(AUTHORITY).join("ca.pem"));
-        self.write_config(&text, earlier.is_some()).map_err(|error| self.io_error(error))?;
+        let _ = FOUNDED.append_to(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
+        self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
-        let contents = backup.restore_to(&data, |data| SegmentStorage::open(data, &owner, salt))?;
+        let contents =
+            backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
         if let Err(error) = self.mark_data() {
             // A repeated restore would reject the complete data.
-            restart_restore(&data)?;
+            restart_restore(&data_folder)?;
             return Err(self.io_error(error).into());
         }
-        drop(data);
-        if earlier.is_none() {
-            let published =
+        drop(data_folder);
+        if existing_file.is_none() {
+            let rename_result =
                 fs::rename(self.path().join(STAGED_FILE), self.file()).and_then(|()| sync(self.path()));
-            published.map_err(|error| self.io_error(error))?;
+            rename_result.map_err(|error| self.io_error(error))?;
         }
         NodeFile::read(&self.file())?.reset_caches(lineage);
         Ok(contents)
     }
 
     /// Replaces the configuration file, or stages it if the directory has none.
-    fn write_config(&self, text: &str, has_file: bool) -> io::Result<()> {
-        remove_if_present(&self.path().join(FIRST_TOKEN))?;
+    fn write_config(&self, config_text: &str, has_file: bool) -> io::Result<()> {
+        remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
         if !has_file {
-            return self.write(STAGED_FILE, text);
+            return self.write(STAGED_FILE, config_text);
         }
         remove_if_present(&self.path().join(STAGED_FILE))?;
-        self.write(FILE, text)
+        self.write(CONFIG_FILE, config_text)
     }
 
     /// Marks the default data directory as `init` and `join` do.
     fn mark_data(&self) -> io::Result<()> {
-        let data = self.path().join("data");
-        if data.is_dir() {
-            fs::write(data.join(MARKER), "")?;
-            sync(&data)?;
+        let data_dir = self.path().join("data");
+        if data_dir.is_dir() {
+            fs::write(data_dir.join(MARKER_FILE), "")?;
+            sync(&data_dir)?;
         }
         Ok(())
     }
 
     /// Returns the directory of the CA, after checking that it can belong to the backup.
     fn authority_for(&self, owner: &Owner, options: &RestoreOptions) -> Result<PathBuf, FolderError> {
-        let path = options.authority.clone().unwrap_or_else(|| self.path().join(AUTHORITY));
+        let path = options.authority.clone().unwrap_or_else(|| self.path().join(AUTHORITY_DIR));
         if !Authority::exists(&path) {
             let advice = "has no ca.pem and ca.key: pass the directory of the cluster's CA (`--authority`), or run `init` \
                           first to create a new CA";
@@ -196,10 +201,10 @@ impl NodeFolder {
     fn restored_address(
         &self,
         backup: &Backup<impl Read>,
-        earlier: Option<&NodeFile>,
+        existing_file: Option<&NodeFile>,
         options: &RestoreOptions,
     ) -> Result<PeerName, FolderError> {
-        let configured = earlier.map(|file| file.runnable.advertise_address.clone());
+        let configured = existing_file.map(|file| file.runnable.advertise_address.clone());
         let mut address = options.address.clone().or(configured);
         if address.is_none() && !backup.is_independent() {
             address = backup.address();
@@ -215,13 +220,20 @@ impl NodeFolder {
         &self,
         owner: &Owner,
         address: &PeerName,
-        earlier: Option<&NodeFile>,
+        existing_file: Option<&NodeFile>,
         options: &RestoreOptions,
     ) -> Result<String, FolderError> {
         let node = owner.node;
-        let mut changes = template::placement(self.rack.as_deref(), false);
-        let text = if let Some(NodeFile { settings, .. }) = earlier {
-            changes.extend(template::identity(settings, &self.tls(), node, address, &[], &options.node));
+        let mut changes = template::placement_settings(self.rack.as_deref(), false);
+        let text = if let Some(NodeFile { settings, .. }) = existing_file {
+            changes.extend(template::successor_settings(
+                settings,
+                &self.tls(),
+                node,
+                address,
+                &[],
+                &options.node,
+            ));
             if !settings.votes {
                 changes.push(template::setting(Some("raft"), "learner", &false));
             }
@@ -229,55 +241,63 @@ impl NodeFolder {
         } else {
             let shared =
                 SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-            template::write(node, address, &[], &shared, &options.node)
+            template::render(node, address, &[], &shared, &options.node)
         };
-        let changed = template::change(&text, &changes);
-        changed.or_else(|| template::change(&template::spelled_out(&text)?, &changes)).ok_or_else(|| {
-            FolderError::Invalid(
-                "these options give no valid configuration: check the ports and the rack".to_owned(),
-            )
-        })
+        let changed_text = template::apply_settings(&text, &changes);
+        changed_text
+            .or_else(|| template::apply_settings(&template::with_all_keys(&text)?, &changes))
+            .ok_or_else(|| {
+                FolderError::Invalid(
+                    "these options give no valid configuration: check the ports and the rack".to_owned(),
+                )
+            })
     }
 
     /// Copies the CA and issues the certificates, unless the directory has some that the cluster accepts. Keeps each file that is replaced,
-    /// including a configuration file that differs from `text`.
-    fn write_credentials(&self, owner: &Owner, sources: &Sources, text: &str) -> Result<(), FolderError> {
+    /// including a configuration file that differs from `config_text`.
+    fn write_credentials(
+        &self,
+        owner: &Owner,
+        sources: &CertificateSources,
+        config_text: &str,
+    ) -> Result<(), FolderError> {
         let from = &sources.authority;
         let authority = Authority::read(from)?;
         let io_error = |error| self.io_error(error);
-        let earlier = (1..u32::MAX)
+        let archive_dir = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
-        let earlier = earlier.unwrap_or_default();
-        let keep = |name: &str| {
+        let archive_dir = archive_dir.unwrap_or_default();
+        let archive = |name: &str| {
             let from = self.path().join(name);
-            let to = earlier.join(name);
+            let to = archive_dir.join(name);
             if from.exists() {
-                fs::create_dir_all(to.parent().unwrap_or(&earlier))?;
+                fs::create_dir_all(to.parent().unwrap_or(&archive_dir))?;
                 fs::copy(from, &to)?;
                 sync(&to)?;
             }
             Ok(())
         };
-        if fs::read(self.file()).is_ok_and(|found| found != text.as_bytes()) {
-            keep(FILE).map_err(io_error)?;
+        if fs::read(self.file()).is_ok_and(|existing| existing != config_text.as_bytes()) {
+            archive(CONFIG_FILE).map_err(io_error)?;
         }
-        fs::create_dir_all(self.path().join(AUTHORITY)).map_err(io_error)?;
+        fs::create_dir_all(self.path().join(AUTHORITY_DIR)).map_err(io_error)?;
         let files = [
             ("authority/ca.key", from.join("ca.key")),
             ("authority/ca.pem", from.join("ca.pem")),
-            ("ca.pem", sources.trust.clone()),
+            ("ca.pem", sources.trust_file.clone()),
         ];
         for (name, source) in files {
             let path = self.path().join(name);
-            let whole = fs::read(&source).map_err(io_error)?;
-            let content = if name.ends_with(".key") { whole.clone() } else { read_without_keys(&source)? };
-            if fs::read(&path).is_ok_and(|found| found == whole || found == content) {
+            let source_bytes = fs::read(&source).map_err(io_error)?;
+            let content =
+                if name.ends_with(".key") { source_bytes.clone() } else { read_without_keys(&source)? };
+            if fs::read(&path).is_ok_and(|existing| existing == source_bytes || existing == content) {
                 continue;
             }
-            keep(name).map_err(io_error)?;
+            archive(name).map_err(io_error)?;
             // The target is another CA, which others may still use.
-            if name.starts_with(AUTHORITY) && path.is_symlink() {
+            if name.starts_with(AUTHORITY_DIR) && path.is_symlink() {
                 fs::remove_file(&path).map_err(io_error)?;
             }
             self.write(name, content).map_err(io_error)?;
@@ -293,16 +313,16 @@ impl NodeFolder {
                 certificate: self.path().join(&certificate_name),
                 key: self.path().join(&key_name),
             };
-            let is_accepted = |found: Credentials| {
-                *found.identity() == identity
-                    && found.verify().is_ok()
-                    && sources.policy.check_revocations(&found.sender()).is_ok()
+            let is_accepted = |existing: Credentials| {
+                *existing.identity() == identity
+                    && existing.verify().is_ok()
+                    && sources.policy.check_revocations(&existing.sender()).is_ok()
             };
             if !files.read().is_ok_and(is_accepted) {
-                keep(&certificate_name).map_err(io_error)?;
-                keep(&key_name).map_err(io_error)?;
+                archive(&certificate_name).map_err(io_error)?;
+                archive(&key_name).map_err(io_error)?;
                 authority
-                    .issue_lasting(sources.name_for(caller), owner.cluster.clone())?
+                    .issue_without_expiry(sources.name_for(caller), owner.cluster.clone())?
                     .write(&files.certificate, &files.key)?;
             }
         }

@@ -98,14 +98,14 @@ impl Settings {
     ///
     /// [`ConfigError`] for the first missing setting.
     pub fn runnable(&self) -> Result<Runnable, ConfigError> {
-        let missing = |key: &str, problem: &str| ConfigError {
+        let missing_key = |key: &str, problem: &str| ConfigError {
             key: key.to_owned(),
             line: None,
             problem: format!("missing: {problem}"),
         };
         let advertise_address = self.advertise_address.clone().ok_or_else(|| {
             let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
-            missing("cluster.advertise_address", problem)
+            missing_key("cluster.advertise_address", problem)
         })?;
         // A node without peers reaches itself even at a wildcard address.
         if !self.peers.is_empty()
@@ -115,10 +115,10 @@ impl Settings {
         }
         let data_dir = self.data_dir.clone();
         let data_dir =
-            data_dir.ok_or_else(|| missing("cluster.data_dir", "specify this node's data directory"))?;
+            data_dir.ok_or_else(|| missing_key("cluster.data_dir", "specify this node's data directory"))?;
         let tls = self.tls.clone();
         let problem = "specify the PEM files ca, cert and key; `rivven-cluster certs` creates them";
-        let tls = tls.ok_or_else(|| missing("cluster.tls", problem))?;
+        let tls = tls.ok_or_else(|| missing_key("cluster.tls", problem))?;
         Ok(Runnable { advertise_address, data_dir, tls })
     }
 }

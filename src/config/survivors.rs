@@ -28,24 +28,24 @@ pub(super) fn find_running<T: Send>(
     }
     let search = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let found = runtime.block_on(first_to_answer(credentials, addresses, &check));
+        let finding = runtime.block_on(first_finding(credentials, addresses, &check));
         // A DNS lookup may still be blocked.
         runtime.shutdown_background();
-        found
+        finding
     };
-    let found = std::thread::scope(|scope| scope.spawn(search).join());
-    found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let finding = std::thread::scope(|scope| scope.spawn(search).join());
+    finding.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Checks whether a node is connected to a majority of its voters, including itself.
 pub(super) fn reaches_quorum(status: &Status) -> bool {
     let Some(raft) = &status.raft else { return false };
-    let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
-    let reached: Vec<_> = up.filter_map(|peer| peer.node).chain([status.node]).collect();
-    raft.voters.iter().filter(|voter| reached.contains(voter)).count() > raft.voters.len() / 2
+    let connected_peers = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
+    let reached_nodes: Vec<_> = connected_peers.filter_map(|peer| peer.node).chain([status.node]).collect();
+    raft.voters.iter().filter(|voter| reached_nodes.contains(voter)).count() > raft.voters.len() / 2
 }
 
-async fn first_to_answer<T>(
+async fn first_finding<T>(
     credentials: &Credentials,
     addresses: Vec<PeerName>,
     check: impl Fn(PeerName, Option<&Status>) -> Option<T>,
@@ -58,16 +58,16 @@ async fn first_to_answer<T>(
         let client = client.clone();
         requests.spawn(async move { (timeout(PROBE_TIMEOUT, client.status(&address)).await, address) });
     }
-    let mut found = None;
-    while found.is_none()
-        && let Some(answer) = requests.join_next().await
+    let mut finding = None;
+    while finding.is_none()
+        && let Some(response) = requests.join_next().await
     {
-        found = match answer {
+        finding = match response {
             Ok((Ok(Ok(status)), address)) => check(address, Some(&status)),
             Ok((Ok(Err(ClientError::Rejected(_))), address)) => check(address, None),
             _ => None,
         };
     }
     client.close();
-    Ok(found)
+    Ok(finding)
 }

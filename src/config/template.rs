@@ -19,7 +19,7 @@ struct InheritedSection {
     local_keys: &'static [&'static str],
 }
 
-const INHERITED: [InheritedSection; 4] = [
+const INHERITED_SECTIONS: [InheritedSection; 4] = [
     InheritedSection { name: "raft", local_keys: &["peers", "learner"] },
     InheritedSection { name: "gossip", local_keys: &["bind_port", "known_peers"] },
     InheritedSection { name: "partitioning", local_keys: &["weight"] },
@@ -27,9 +27,9 @@ const INHERITED: [InheritedSection; 4] = [
 ];
 /// Keys of `limits` that must be equal on all nodes.
 const CLUSTER_WIDE_LIMITS: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
-const TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
+const DEFAULT_TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
-const DEFAULTS: &str =
+const DEFAULT_FILE: &str =
     "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
 /// The key from which others take their defaults. A joining node inherits it instead of them.
 const BUDGET_KEY: &str = "memory_bytes";
@@ -42,36 +42,40 @@ pub struct NodeOptions {
 }
 
 /// Returns the settings that joining nodes inherit from this member.
-pub(super) fn shared(settings: &Settings) -> SharedSettings {
-    let key = |name: &str, value: &dyn ToString| (name.to_owned(), value.to_string());
+pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
+    let key_value = |name: &str, value: &dyn ToString| (name.to_owned(), value.to_string());
     let raft = vec![
-        key("election_timeout_min_ms", &settings.timing.election_timeout.start.as_millis()),
-        key("election_timeout_max_ms", &settings.timing.election_timeout.end.as_millis()),
-        key("heartbeat_interval_ms", &settings.timing.heartbeat_interval.as_millis()),
-        key("lease_reads", &settings.limits.lease_reads),
+        key_value("election_timeout_min_ms", &settings.timing.election_timeout.start.as_millis()),
+        key_value("election_timeout_max_ms", &settings.timing.election_timeout.end.as_millis()),
+        key_value("heartbeat_interval_ms", &settings.timing.heartbeat_interval.as_millis()),
+        key_value("lease_reads", &settings.limits.lease_reads),
     ];
-    let partitioning = settings.partitioning.as_ref().map(|given| {
-        let always = [
-            key("replication_factor", &given.replication_factor),
-            key("virtual_nodes", &given.virtual_nodes),
+    let partitioning = settings.partitioning.as_ref().map(|section| {
+        let required_keys = [
+            key_value("replication_factor", &section.replication_factor),
+            key_value("virtual_nodes", &section.virtual_nodes),
         ];
-        always
+        required_keys
             .into_iter()
-            .chain(given.min_in_sync.map(|min_in_sync| key("min_in_sync", &min_in_sync)))
+            .chain(section.min_in_sync.map(|min_in_sync| key_value("min_in_sync", &min_in_sync)))
             .collect()
     });
-    let own = inherited(settings);
-    let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|setting| is_budget(setting)));
-    let defaults = change(DEFAULTS, &budget).unwrap_or_default();
+    let inheritable = inheritable_settings(settings);
+    let budget: Vec<Setting> =
+        settings_not_in(DEFAULT_FILE, inheritable.iter().filter(|setting| is_budget(setting)));
+    let defaults_text = apply_settings(DEFAULT_FILE, &budget).unwrap_or_default();
     // The file of a joining node may have other values for these.
-    let equal =
-        own.iter().filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str())).cloned().collect();
-    let changed = [budget, missing(&defaults, own.iter()), equal].concat();
+    let cluster_wide = inheritable
+        .iter()
+        .filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str()))
+        .cloned()
+        .collect();
+    let changed = [budget, settings_not_in(&defaults_text, inheritable.iter()), cluster_wide].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
 }
 
 /// Returns the settings that the members of all releases pass on.
-pub(super) fn basic(shared: &SharedSettings) -> Vec<Setting> {
+pub(super) fn basic_settings(shared: &SharedSettings) -> Vec<Setting> {
     let raft = shared.raft.iter().map(|(key, value)| setting(Some("raft"), key, value));
     let partitioning =
         shared.partitioning.iter().flatten().map(|(key, value)| setting(Some("partitioning"), key, value));
@@ -79,14 +83,14 @@ pub(super) fn basic(shared: &SharedSettings) -> Vec<Setting> {
 }
 
 /// Returns all settings that a joining node would inherit from a node with these.
-fn inherited(settings: &Settings) -> Vec<Setting> {
+fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
     let text = settings.effective();
     let mut section = "";
     let mut inherited = Vec::new();
     for line in text.lines() {
         // The keys of a section are indented by two levels.
-        if let Some(inner) = line.strip_prefix("    ")
-            && let Some((key, value)) = inner.split_once(": ")
+        if let Some(section_line) = line.strip_prefix("    ")
+            && let Some((key, value)) = section_line.split_once(": ")
         {
             if is_inherited_key(section, key) {
                 inherited.push(setting(Some(section), key, value));
@@ -102,7 +106,9 @@ fn inherited(settings: &Settings) -> Vec<Setting> {
 }
 
 fn is_inherited_key(section: &str, key: &str) -> bool {
-    INHERITED.iter().any(|inherited| inherited.name == section && !inherited.local_keys.contains(&key))
+    INHERITED_SECTIONS
+        .iter()
+        .any(|inherited| inherited.name == section && !inherited.local_keys.contains(&key))
 }
 
 fn is_budget(setting: &Setting) -> bool {
@@ -110,9 +116,11 @@ fn is_budget(setting: &Setting) -> bool {
 }
 
 /// Returns the settings that differ from those of a file.
-fn missing<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
-    let present = Settings::parse(text, Path::new("")).map(|own| inherited(&own)).unwrap_or_default();
-    settings.filter(|setting| !present.contains(setting)).cloned().collect()
+fn settings_not_in<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
+    let present_settings = Settings::parse(text, Path::new(""))
+        .map(|file_settings| inheritable_settings(&file_settings))
+        .unwrap_or_default();
+    settings.filter(|setting| !present_settings.contains(setting)).cloned().collect()
 }
 
 pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
@@ -133,18 +141,18 @@ fn gossip_port(address: &PeerName) -> u16 {
     address.port().checked_add(GOSSIP_PORT_OFFSET).unwrap_or_else(|| address.port() - GOSSIP_PORT_OFFSET)
 }
 
-fn list(peers: &[PeerName]) -> String {
+fn yaml_list(peers: &[PeerName]) -> String {
     format!("{:?}", peers.iter().map(PeerName::as_str).collect::<Vec<_>>())
 }
 
-pub(super) fn write(
+pub(super) fn render(
     node: NodeId,
     address: &PeerName,
     peers: &[PeerName],
     shared: &SharedSettings,
     options: &NodeOptions,
 ) -> String {
-    let inner = |(key, value): &(String, String)| format!("    {key}: {value}");
+    let key_line = |(key, value): &(String, String)| format!("    {key}: {value}");
     let mut lines = vec![
         "# `rivven-cluster check` prints all keys with their values.".to_owned(),
         "cluster:".to_owned(),
@@ -152,23 +160,23 @@ pub(super) fn write(
         format!("  bind_address: \"{}\"", bind_address(address)),
         format!("  advertise_address: {:?}", address.as_str()),
         "  data_dir: data".to_owned(),
-        format!("  tls: {TLS}"),
+        format!("  tls: {DEFAULT_TLS}"),
     ];
     lines.extend(options.metrics_address.map(|address| format!("  metrics_address: \"{address}\"")));
-    lines.extend(["  raft:".to_owned(), format!("    peers: {}", list(peers))]);
-    lines.extend(shared.raft.iter().map(inner));
+    lines.extend(["  raft:".to_owned(), format!("    peers: {}", yaml_list(peers))]);
+    lines.extend(shared.raft.iter().map(key_line));
     if shared.gossips {
         lines.extend(["  gossip:".to_owned(), format!("    bind_port: {}", gossip_port(address))]);
     }
     if let Some(keys) = &shared.partitioning {
         lines.push("  partitioning: # enables partitions, even without any keys".to_owned());
-        lines.extend(keys.iter().map(inner));
+        lines.extend(keys.iter().map(key_line));
     }
     lines.join("\n") + "\n"
 }
 
 /// Returns the settings for a node's rack and role.
-pub(super) fn placement(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
+pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
     let mut settings = Vec::new();
     if let Some(rack) = rack {
         settings.push(setting(None, "rack", &serde_json::Value::from(rack)));
@@ -180,8 +188,8 @@ pub(super) fn placement(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
 }
 
 /// Returns the settings that turn the file of a former node into that of its successor.
-pub(super) fn identity(
-    earlier: &Settings,
+pub(super) fn successor_settings(
+    former: &Settings,
     tls: &TlsPaths,
     node: NodeId,
     address: &PeerName,
@@ -189,23 +197,24 @@ pub(super) fn identity(
     options: &NodeOptions,
 ) -> Vec<Setting> {
     let quoted = |key, value: &dyn ToString| setting(None, key, &format!("{:?}", value.to_string()));
-    let mut changes = vec![setting(None, "node_id", &node), setting(Some("raft"), "peers", &list(peers))];
-    if earlier.advertise_address.as_ref() != Some(address) {
+    let mut changes =
+        vec![setting(None, "node_id", &node), setting(Some("raft"), "peers", &yaml_list(peers))];
+    if former.advertise_address.as_ref() != Some(address) {
         changes
             .extend([quoted("advertise_address", address), quoted("bind_address", &bind_address(address))]);
-        if earlier.gossip.is_some() && earlier.bind_address.port() != address.port() {
+        if former.gossip.is_some() && former.bind_address.port() != address.port() {
             changes.push(setting(Some("gossip"), "bind_port", &gossip_port(address)));
         }
     }
-    if earlier.tls.as_ref() != Some(tls) {
-        changes.push(setting(None, "tls", TLS));
+    if former.tls.as_ref() != Some(tls) {
+        changes.push(setting(None, "tls", DEFAULT_TLS));
     }
     changes.extend(options.metrics_address.map(|address| quoted("metrics_address", &address)));
     changes
 }
 
 /// Applies settings to the text of a file. Returns `None` if that does not give a valid file.
-pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
+pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> {
     let mut text = text.to_owned();
     for Setting { section, key, value } in changes {
         text = edit::set(&text, section.as_deref(), key, value)?;
@@ -214,43 +223,43 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 }
 
 /// Returns an equivalent file in which every key has a line of its own.
-pub(super) fn spelled_out(text: &str) -> Option<String> {
+pub(super) fn with_all_keys(text: &str) -> Option<String> {
     let Parsed { settings, options, .. } = Parsed::read(text, Path::new("")).ok()?;
     Some(settings.effective_with(&options))
 }
 
 /// Returns whether the file has a line for this key, so that setting it adds none.
-fn is_written(text: &str, setting: &Setting) -> bool {
-    change(text, core::slice::from_ref(setting))
-        .is_some_and(|changed| changed.lines().count() == text.lines().count())
+fn has_line_for(text: &str, setting: &Setting) -> bool {
+    apply_settings(text, core::slice::from_ref(setting))
+        .is_some_and(|changed_text| changed_text.lines().count() == text.lines().count())
 }
 
 /// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
 /// does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
     let budget = settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
-    let text = &change(text, &missing(text, budget)).unwrap_or_else(|| text.to_owned());
+    let text = &apply_settings(text, &settings_not_in(text, budget)).unwrap_or_else(|| text.to_owned());
     let is_inherited = |setting: &&Setting| {
         let Setting { section, key, value } = setting;
         let is_plain =
             key.chars().chain(value.chars()).all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
         is_plain && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
     };
-    let missing = missing(text, settings.iter().filter(is_inherited));
-    for Setting { section, key, value } in missing.iter().filter(|setting| is_written(text, setting)) {
+    let missing = settings_not_in(text, settings.iter().filter(is_inherited));
+    for Setting { section, key, value } in missing.iter().filter(|setting| has_line_for(text, setting)) {
         tracing::warn!(
             "`{}.{key}` becomes {value}, as in the cluster",
             section.as_deref().unwrap_or_default()
         );
     }
     // Some keys are valid only together.
-    if let Some(changed) = change(text, &missing) {
-        return changed;
+    if let Some(changed_text) = apply_settings(text, &missing) {
+        return changed_text;
     }
     let mut text = text.clone();
     for setting in &missing {
-        if let Some(changed) = change(&text, core::slice::from_ref(setting)) {
-            text = changed;
+        if let Some(changed_text) = apply_settings(&text, core::slice::from_ref(setting)) {
+            text = changed_text;
         } else {
             let section = setting.section.as_deref().unwrap_or_default();
             let Setting { key, value, .. } = setting;

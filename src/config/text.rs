@@ -9,8 +9,8 @@ use crate::base::redact::is_binary;
 ///
 /// [`ConfigError`] if the bytes are invalid in the detected encoding. For UTF-8, the error includes the line.
 pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
-    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
+    let decode_utf16 = |bytes: &[u8], decode_unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|pair| decode_unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
         char::decode_utf16(units).collect::<Result<String, _>>().map_err(|error| ConfigError {
             key: "the file".to_owned(),
             line: None,
@@ -25,13 +25,16 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
         _ => {
             let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             core::str::from_utf8(text).map(str::to_owned).map_err(|error| {
-                let before = &text[..error.valid_up_to()];
-                let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
+                let valid_prefix = &text[..error.valid_up_to()];
+                let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;
                 // A byte of a binary file may belong to a key in DER.
                 let problem = if text.iter().any(|byte| is_binary(char::from(*byte))) {
                     "it is binary: use a text file".to_owned()
                 } else {
-                    format!("the byte 0x{:02x} is not UTF-8: save the file as UTF-8", text[before.len()])
+                    format!(
+                        "the byte 0x{:02x} is not UTF-8: save the file as UTF-8",
+                        text[valid_prefix.len()]
+                    )
                 };
                 ConfigError { key: "the file".to_owned(), line: u64::try_from(line).ok(), problem }
             })

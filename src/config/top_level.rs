@@ -31,13 +31,13 @@ pub(super) struct File<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for File<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<File<T>, D::Error> {
-        deserializer.deserialize_struct("File", &["cluster"], Sections(PhantomData))
+        deserializer.deserialize_struct("File", &["cluster"], SectionsVisitor(PhantomData))
     }
 }
 
-struct Sections<T>(PhantomData<T>);
+struct SectionsVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Sections<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for SectionsVisitor<T> {
     type Value = File<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

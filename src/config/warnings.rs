@@ -20,11 +20,20 @@ impl NodeFile {
 
     /// Leaves out those that the start of any node finds.
     pub(super) fn warnings_of_file(&self) -> Vec<String> {
-        let mut warnings = self.missing_comments();
+        let mut warnings = self.missing_comment_warnings();
         warnings.extend(
-            self.key_warnings.iter().cloned().chain(self.tiny_sizes()).chain(tiny_times(&self.settings)),
+            self.key_warnings
+                .iter()
+                .cloned()
+                .chain(self.tiny_size_warnings())
+                .chain(tiny_time_warnings(&self.settings)),
         );
-        if self.settings.partitioning.as_ref().is_some_and(|given| given.virtual_nodes > VIRTUAL_NODES_MAX) {
+        if self
+            .settings
+            .partitioning
+            .as_ref()
+            .is_some_and(|section| section.virtual_nodes > VIRTUAL_NODES_MAX)
+        {
             warnings.push(format!(
                 "partitioning.virtual_nodes is ignored, because it exceeds {VIRTUAL_NODES_MAX}"
             ));
@@ -39,7 +48,7 @@ impl NodeFile {
     }
 
     /// Describes the sizes that are valid, but so small that their unit is probably missing.
-    fn tiny_sizes(&self) -> Vec<String> {
+    fn tiny_size_warnings(&self) -> Vec<String> {
         let limits = &self.settings.limits;
         let sizes = [
             ("raft.snapshot_bytes", limits.snapshot_bytes),
@@ -58,7 +67,7 @@ impl NodeFile {
 }
 
 /// Describes the times in milliseconds that were probably meant as seconds.
-fn tiny_times(settings: &Settings) -> Vec<String> {
+fn tiny_time_warnings(settings: &Settings) -> Vec<String> {
     let times = [
         ("limits.frame_timeout_ms", Some(settings.connections.frame_timeout)),
         (

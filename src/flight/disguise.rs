@@ -28,7 +28,7 @@ use crate::partition::records;
 
 /// Maximum size in bytes of records whose content is part of a digest. Longer ones count only with their length.
 /// Otherwise consumers that read everything would keep the node's task busy with hashing.
-const HASHED_RECORDS_MAX: usize = 4096;
+const HASHED_RECORDS_BYTES_MAX: usize = 4096;
 
 /// Length of the checksum at the start of packed records.
 const CHECKSUM_BYTES: usize = 8;
@@ -54,22 +54,22 @@ impl Key {
 }
 
 /// Replaces payloads with keyed hashes.
-pub(super) struct Hashes {
+pub(super) struct HashRedactor {
     key: Key,
 }
 
-impl Hashes {
-    pub(super) fn new(key: Key) -> Hashes {
-        Hashes { key }
+impl HashRedactor {
+    pub(super) fn new(key: Key) -> HashRedactor {
+        HashRedactor { key }
     }
 
-    fn fill(&self, bytes: &[u8]) -> Bytes {
+    fn hash_of_same_length(&self, bytes: &[u8]) -> Bytes {
         let hash = self.key.hash(bytes);
         hash.iter().copied().cycle().take(bytes.len()).collect()
     }
 
-    fn malformed(&self, bytes: &[u8]) -> Bytes {
-        let mut malformed = BytesMut::from(&self.fill(bytes)[..]);
+    fn malformed_entry(&self, bytes: &[u8]) -> Bytes {
+        let mut malformed = BytesMut::from(&self.hash_of_same_length(bytes)[..]);
         if let Some(first) = malformed.first_mut() {
             *first = session::NO_RECORD;
         }
@@ -78,39 +78,40 @@ impl Hashes {
 
     /// Replaces invalid records with other invalid ones. If their checksum is correct and only a length is wrong, the
     /// replacement has a correct checksum and a wrong length, too.
-    fn damaged(&self, bytes: &[u8]) -> Bytes {
+    fn damaged_records(&self, bytes: &[u8]) -> Bytes {
         if records::is_sound(bytes) {
-            let rest = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
-            return [&records::checksum(&rest).to_le_bytes()[..], &rest].concat().into();
+            let content = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
+            return [&records::checksum(&content).to_le_bytes()[..], &content].concat().into();
         }
-        let rest = self.fill(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
+        let content = self.hash_of_same_length(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
         let mut damaged = BytesMut::with_capacity(bytes.len());
-        damaged.put_u64_le(!records::checksum(&rest));
-        damaged.put_slice(&rest);
+        damaged.put_u64_le(!records::checksum(&content));
+        damaged.put_slice(&content);
         damaged.truncate(bytes.len());
         damaged.freeze()
     }
 }
 
-impl Disguise for Hashes {
+impl Disguise for HashRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        Cover::Long(redaction::payload(bytes, |data| self.fill(data)))
+        Cover::Long(redaction::payload(bytes, |data| self.hash_of_same_length(data)))
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        let sealed = redaction::entry(bytes).or_else(|| session::reseal(bytes, |command| self.fill(command)));
-        Cover::Long(sealed.unwrap_or_else(|| self.malformed(bytes)))
+        let sealed = redaction::entry(bytes)
+            .or_else(|| session::reseal(bytes, |command| self.hash_of_same_length(command)));
+        Cover::Long(sealed.unwrap_or_else(|| self.malformed_entry(bytes)))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        let packed = records::rewrite(bytes, |part| self.fill(part));
-        Cover::Long(packed.unwrap_or_else(|| self.damaged(bytes)))
+        let packed = records::rewrite(bytes, |part| self.hash_of_same_length(part));
+        Cover::Long(packed.unwrap_or_else(|| self.damaged_records(bytes)))
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
         Cover::Long(match ClusterState::restore(bytes) {
-            Ok((cluster_state, state)) => cluster_state.snapshot(&self.fill(state)),
-            Err(_) => self.fill(bytes),
+            Ok((cluster_state, state)) => cluster_state.snapshot(&self.hash_of_same_length(state)),
+            Err(_) => self.hash_of_same_length(bytes),
         })
     }
 
@@ -125,8 +126,8 @@ impl Disguise for Hashes {
 
 /// Replaces a payload in a digest with its length and, depending on the variant, its hash.
 ///
-/// A payload that was replaced by [`Hashes`] begins with its hash, so it has the same digest as the original.
-pub(super) enum Digests {
+/// A payload that was replaced by [`HashRedactor`] begins with its hash, so it has the same digest as the original.
+pub(super) enum DigestRedactor {
     /// Only the length.
     Lengths,
     /// The length and the hash, for original payloads.
@@ -135,56 +136,60 @@ pub(super) enum Digests {
     AlreadyHashed,
 }
 
-impl Digests {
+impl DigestRedactor {
     /// Returns the hash of a payload, and how many of its bytes count: no more than the payload has.
     fn hash(&self, bytes: &[u8]) -> ([u8; 8], usize) {
         let mut digest = [0; 8];
-        let count = bytes.len().min(8);
+        let hash_length = bytes.len().min(8);
         match self {
-            Digests::Lengths => return (digest, 0),
-            Digests::Hashed(key) => digest = key.hash(bytes),
-            Digests::AlreadyHashed => digest[..count].copy_from_slice(&bytes[..count]),
+            DigestRedactor::Lengths => return (digest, 0),
+            DigestRedactor::Hashed(key) => digest = key.hash(bytes),
+            DigestRedactor::AlreadyHashed => digest[..hash_length].copy_from_slice(&bytes[..hash_length]),
         }
-        (digest, count)
+        (digest, hash_length)
     }
 
-    /// Returns the length of `all`, followed by the hash of `part`.
-    fn digest_of(&self, all: &[u8], part: &[u8]) -> Cover {
-        let (hash, count) = self.hash(part);
+    /// Returns the length of `payload`, followed by the hash of `hashed_part`.
+    fn digest_of(&self, payload: &[u8], hashed_part: &[u8]) -> Cover {
+        let (hash, hash_length) = self.hash(hashed_part);
         let mut digest = [0; 16];
-        digest[..8].copy_from_slice(&length(all));
-        digest[8..8 + count].copy_from_slice(&hash[..count]);
-        Cover::Short(digest, 8 + count)
+        digest[..8].copy_from_slice(&encoded_length(payload));
+        digest[8..8 + hash_length].copy_from_slice(&hash[..hash_length]);
+        Cover::Short(digest, 8 + hash_length)
     }
 }
 
-fn length(bytes: &[u8]) -> [u8; 8] {
+fn encoded_length(bytes: &[u8]) -> [u8; 8] {
     to_u64(bytes.len()).to_le_bytes()
 }
 
-impl Disguise for Digests {
+impl Disguise for DigestRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // A replay has these bytes as they are, and cannot hash them.
-        let is_kept = matches!(self, Digests::Hashed(_)) && redaction::keeps_head(bytes);
-        if is_kept { Digests::AlreadyHashed.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
+        let is_head_unredacted = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
+        if is_head_unredacted {
+            DigestRedactor::AlreadyHashed.digest_of(bytes, bytes)
+        } else {
+            self.digest_of(bytes, bytes)
+        }
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
         let command = match self {
-            Digests::Lengths => None,
-            Digests::Hashed(_) | Digests::AlreadyHashed => session::command_in(bytes),
+            DigestRedactor::Lengths => None,
+            DigestRedactor::Hashed(_) | DigestRedactor::AlreadyHashed => session::command_in(bytes),
         };
         self.digest_of(bytes, command.map_or(&[], |(_, command)| command))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        if matches!(self, Digests::Lengths) || bytes.len() > HASHED_RECORDS_MAX {
+        if matches!(self, DigestRedactor::Lengths) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
             return self.digest_of(bytes, &[]);
         }
-        let mut digest = BytesMut::from(&length(bytes)[..]);
+        let mut digest = BytesMut::from(&encoded_length(bytes)[..]);
         for part in records::parts(bytes).unwrap_or_default() {
-            let (hash, count) = self.hash(part);
-            digest.extend_from_slice(&hash[..count]);
+            let (hash, hash_length) = self.hash(part);
+            digest.extend_from_slice(&hash[..hash_length]);
         }
         Cover::Long(digest.freeze())
     }
@@ -213,13 +218,13 @@ mod tests {
     /// Checks that a payload and its replacement have the same length and the same digest, and that another payload
     /// has another digest.
     fn is_kept(what: &str, bytes: &[u8], other: &[u8], write: fn(&dyn Disguise, &[u8]) -> Cover) {
-        let hashes = Hashes::new(KEY);
-        let digests = Digests::Hashed(KEY);
-        let masked = Digests::AlreadyHashed;
+        let hashes = HashRedactor::new(KEY);
+        let digests = DigestRedactor::Hashed(KEY);
+        let masked = DigestRedactor::AlreadyHashed;
         let disguise = write(&hashes, bytes);
         assert_eq!(disguise.as_ref().len(), bytes.len(), "{what}");
         assert_eq!(write(&digests, bytes), write(&masked, disguise.as_ref()), "{what}");
-        let lengths = Digests::Lengths;
+        let lengths = DigestRedactor::Lengths;
         assert_eq!(write(&lengths, bytes), write(&lengths, disguise.as_ref()), "{what}");
         assert_ne!(write(&digests, bytes), write(&digests, other), "{what}");
     }
@@ -228,12 +233,12 @@ mod tests {
     fn hashed_payloads_keep_their_length_and_digest() {
         let plain = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.plain(bytes);
         for text in ["", "x", "seven77", "exactly8", "something longer than that"] {
-            is_kept(text, text.as_bytes(), b"something else", plain);
+            is_head_unredacted(text, text.as_bytes(), b"something else", plain);
         }
         let entry = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.entry(bytes);
         let sealed = |text: &'static str| Proposal::Command(text.into()).seal(ClusterTime::default());
-        is_kept("an entry", &sealed("a command"), &sealed("another one"), entry);
-        is_kept("no entry", &[0xee; 20], &[0xee; 21], entry);
+        is_head_unredacted("an entry", &sealed("a command"), &sealed("another one"), entry);
+        is_head_unredacted("no entry", &[0xee; 20], &[0xee; 21], entry);
         let packed = |value: &'static str| {
             records::encode(&[
                 Record { key: Some("key".into()), value: value.into() },
@@ -241,21 +246,21 @@ mod tests {
             ])
         };
         let write = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.records(bytes);
-        is_kept("records", &packed("a value"), &packed("a valve"), write);
-        is_kept("damaged records", &packed("a value")[1..], b"", write);
+        is_head_unredacted("records", &packed("a value"), &packed("a valve"), write);
+        is_head_unredacted("damaged records", &packed("a value")[1..], b"", write);
         let lies = [&[u8::MAX - 1; 4][..], &[1; 20]].concat();
         let lies = [&records::checksum(&lies).to_le_bytes()[..], &lies].concat();
-        is_kept("records that lie about a length", &lies, b"", write);
-        let disguise = Hashes::new(KEY).records(&lies);
+        is_head_unredacted("records that lie about a length", &lies, b"", write);
+        let disguise = HashRedactor::new(KEY).records(&lies);
         assert!(records::is_sound(disguise.as_ref()) && records::parts(disguise.as_ref()).is_none());
-        assert!(records::is_sound(Hashes::new(KEY).records(&packed("a value")).as_ref()));
-        assert!(!records::is_sound(Hashes::new(KEY).records(&packed("a value")[1..]).as_ref()));
+        assert!(records::is_sound(HashRedactor::new(KEY).records(&packed("a value")).as_ref()));
+        assert!(!records::is_sound(HashRedactor::new(KEY).records(&packed("a value")[1..]).as_ref()));
     }
 
     #[test]
     fn hashed_snapshot_keeps_cluster_state_and_hides_application_state() {
         let snapshot = ClusterState::default().snapshot(b"what users wrote");
-        let disguise = Hashes::new(KEY).snapshot(&snapshot);
+        let disguise = HashRedactor::new(KEY).snapshot(&snapshot);
         let (ledger, state) = ClusterState::restore(disguise.as_ref()).expect("a snapshot");
         assert_eq!((ledger, state.len()), (ClusterState::default(), 16));
         assert_ne!(state, b"what users wrote");

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::disguise::{Hashes, Key};
+use super::disguise::{HashRedactor, Key};
 use super::recording::{Flight, Payloads, Reason};
 use super::step::Step;
 use crate::base::codec;
@@ -107,8 +107,8 @@ pub struct Chunks<I> {
     head: Option<Vec<u8>>,
     steps: I,
     /// Hashes that replace the payloads; `None` writes the payloads unchanged.
-    hashes: Option<Arc<Hashes>>,
-    written: usize,
+    redactor: Option<Arc<HashRedactor>>,
+    step_count: usize,
     is_finished: bool,
 }
 
@@ -120,34 +120,35 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         image: &Image,
         steps: I,
     ) -> Chunks<I> {
-        let (hashes, key) = match payloads {
-            Payloads::Hashed => (key.map(|key| Arc::new(Hashes::new(key))), None),
+        let (redactor, key) = match payloads {
+            Payloads::Hashed => (key.map(|key| Arc::new(HashRedactor::new(key))), None),
             Payloads::Whole => (None, key),
         };
-        let length = u8::try_from(VERSION.len()).expect("a version is short");
+        let version_length = u8::try_from(VERSION.len()).expect("a version is short");
         let mut head = Vec::new();
         head.extend_from_slice(MAGIC);
         head.extend_from_slice(&FLIGHT_FORMAT.to_le_bytes());
-        head.push(length);
+        head.push(version_length);
         head.extend_from_slice(VERSION.as_bytes());
-        let rest = redacted(hashes.as_ref(), || codec::encode(&(reason, payloads, key, image)));
-        write_frame(&rest, &mut head);
-        Chunks { head: Some(head), steps, hashes, written: 0, is_finished: false }
+        let head_content =
+            with_redaction(redactor.as_ref(), || codec::encode(&(reason, payloads, key, image)));
+        write_frame(&head_content, &mut head);
+        Chunks { head: Some(head), steps, redactor, step_count: 0, is_finished: false }
     }
 
     /// Returns the number of steps encoded so far.
     #[must_use]
     pub fn steps(&self) -> usize {
-        self.written
+        self.step_count
     }
 
-    fn row(&mut self) -> Vec<u8> {
+    fn encode_row(&mut self) -> Vec<u8> {
         let mut row = Vec::new();
         while row.len() < ROW_BYTES
             && let Some(step) = self.steps.next()
         {
             codec::encode_into(step.borrow(), &mut row);
-            self.written += 1;
+            self.step_count += 1;
         }
         row
     }
@@ -163,8 +164,8 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
         if let Some(head) = self.head.take() {
             return Some(head);
         }
-        let hashes = self.hashes.clone();
-        let row = redacted(hashes.as_ref(), || self.row());
+        let redactor = self.redactor.clone();
+        let row = with_redaction(redactor.as_ref(), || self.encode_row());
         self.is_finished = row.is_empty();
         let mut chunk = Vec::with_capacity(row.len() + 16);
         write_frame(&row, &mut chunk);
@@ -172,29 +173,29 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
     }
 }
 
-/// Runs `work`, and replaces payloads that it encodes if there are `hashes`.
-fn redacted<T>(hashes: Option<&Arc<Hashes>>, work: impl FnOnce() -> T) -> T {
-    match hashes {
-        Some(hashes) => disguised(Arc::<Hashes>::clone(hashes), work),
+/// Runs `work`, and replaces payloads that it encodes if there are `redactor`.
+fn with_redaction<T>(redactor: Option<&Arc<HashRedactor>>, work: impl FnOnce() -> T) -> T {
+    match redactor {
+        Some(redactor) => disguised(Arc::<HashRedactor>::clone(redactor), work),
         None => work(),
     }
 }
 
-fn write_frame(bytes: &[u8], into: &mut Vec<u8>) {
-    into.extend_from_slice(&to_u64(bytes.len()).to_le_bytes());
-    into.extend_from_slice(&xxh3_64(bytes).to_le_bytes());
-    into.extend_from_slice(bytes);
+fn write_frame(bytes: &[u8], output: &mut Vec<u8>) {
+    output.extend_from_slice(&to_u64(bytes.len()).to_le_bytes());
+    output.extend_from_slice(&xxh3_64(bytes).to_le_bytes());
+    output.extend_from_slice(bytes);
 }
 
-/// Removes the first frame from `rest`, and returns its content after checking the checksum.
-fn read_frame<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], FlightError> {
-    let (length, after) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
-    let (checksum, after) = after.split_first_chunk().ok_or(FlightError::Damaged)?;
+/// Removes the first frame from `input`, and returns its content after checking the checksum.
+fn read_frame<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], FlightError> {
+    let (length, rest) = input.split_first_chunk().ok_or(FlightError::Damaged)?;
+    let (checksum, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
     let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| FlightError::Damaged)?;
-    let (bytes, after) = after.split_at_checked(length).ok_or(FlightError::Damaged)?;
+    let (bytes, rest) = rest.split_at_checked(length).ok_or(FlightError::Damaged)?;
     if u64::from_le_bytes(*checksum) != xxh3_64(bytes) {
         return Err(FlightError::Damaged);
     }
-    *rest = after;
+    *input = rest;
     Ok(bytes)
 }

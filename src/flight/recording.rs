@@ -29,8 +29,8 @@ impl core::fmt::Display for Reason {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Reason::Asked => f.write_str("on request"),
-            Reason::Alarm(what) => write!(f, "an alarm: {what}"),
-            Reason::Halted(why) => write!(f, "the node halted: {why}"),
+            Reason::Alarm(description) => write!(f, "an alarm: {description}"),
+            Reason::Halted(cause) => write!(f, "the node halted: {cause}"),
             Reason::Panicked(text) => write!(f, "the node panicked: {text}"),
         }
     }
@@ -73,12 +73,12 @@ impl Flight {
     /// Returns the start and end time of the recording, on the node's clock.
     #[must_use]
     pub fn times(&self) -> (Instant, Instant) {
-        let begins = self.image.taken_at();
-        let at = |step: &Step| match step {
+        let started_at = self.image.taken_at();
+        let time_of = |step: &Step| match step {
             Step::Input(now, _) | Step::Timeout(now) => Some(*now),
             Step::Output(_) | Step::Settled | Step::Said(_) => None,
         };
-        (begins, self.steps.iter().rev().find_map(at).unwrap_or(begins))
+        (started_at, self.steps.iter().rev().find_map(time_of).unwrap_or(started_at))
     }
 
     /// Creates a player whose node is restored from the image, with a [`StandIn`] as its state machine.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::disguise::{Digests, Key};
+use super::disguise::{DigestRedactor, Key};
 use super::step::{Digest, Step};
 use crate::application::state_machine::StateMachine;
 use crate::base::codec;
@@ -19,7 +19,7 @@ pub struct Player<S> {
     node: Node<S>,
     /// Whether the last step was an output. Then the node must have no further output before the next input.
     is_draining: bool,
-    digests: Digester,
+    digester: Digester,
 }
 
 /// The first point at which a replay diverges from its recording.
@@ -41,8 +41,8 @@ impl fmt::Display for Difference {
             None => {
                 write!(f, "the replayed node returned nothing, but the recorded node returned {recorded}")
             }
-            Some(found) => {
-                write!(f, "the replayed node returned {found:?}, but the recorded node returned {recorded}")
+            Some(output) => {
+                write!(f, "the replayed node returned {output:?}, but the recorded node returned {recorded}")
             }
         }
     }
@@ -51,7 +51,7 @@ impl fmt::Display for Difference {
 impl<S: StateMachine> Player<S> {
     /// Creates a player for a node that has no pending output.
     pub(super) fn new(node: Node<S>, key: Option<Key>) -> Player<S> {
-        Player { node, is_draining: false, digests: Digester::new(key) }
+        Player { node, is_draining: false, digester: Digester::new(key) }
     }
 
     /// Returns the node in its current state.
@@ -85,27 +85,27 @@ impl<S: StateMachine> Player<S> {
     ///
     /// Panics if the node panics, which reproduces a panic of the recorded node.
     pub fn step(&mut self, step: &Step) -> Result<Option<Output>, Difference> {
-        let differs = |found: Option<Output>| Difference {
+        let difference = |output: Option<Output>| Difference {
             recorded: Box::new(step.clone()),
-            found: found.map(Box::new),
+            found: output.map(Box::new),
         };
         if let Step::Output(recorded) = step {
             self.is_draining = true;
             return match self.node.poll() {
-                Some(found) if self.digests.of(&found) == *recorded => {
+                Some(output) if self.digester.of(&output) == *recorded => {
                     // Discard the snapshot job, because its result is among the recorded inputs.
                     let _ = self.node.take_snapshot_job();
-                    Ok(Some(found))
+                    Ok(Some(output))
                 }
-                found => Err(differs(found)),
+                output => Err(difference(output)),
             };
         }
         if let Step::Said(_) = step {
             return Ok(None);
         }
         if self.is_draining || *step == Step::Settled {
-            if let Some(found) = self.node.poll() {
-                return Err(differs(Some(found)));
+            if let Some(output) = self.node.poll() {
+                return Err(difference(Some(output)));
             }
             self.is_draining = false;
             self.node.discard_jobs();
@@ -122,8 +122,8 @@ impl<S: StateMachine> Player<S> {
 /// Computes the digests of outputs. Replies count with the content of their payloads. All other outputs only repeat
 /// data from inputs, so their payloads count with their lengths.
 pub(super) struct Digester {
-    contents: Arc<Digests>,
-    lengths: Arc<Digests>,
+    content_redactor: Arc<DigestRedactor>,
+    length_redactor: Arc<DigestRedactor>,
     buffer: Vec<u8>,
 }
 
@@ -131,8 +131,8 @@ impl Digester {
     /// Creates a digester. With a `key`, payloads are expected unchanged; without one, they are expected to be hashed
     /// already.
     pub(super) fn new(key: Option<Key>) -> Digester {
-        let contents = Arc::new(key.map_or(Digests::AlreadyHashed, Digests::Hashed));
-        Digester { contents, lengths: Arc::new(Digests::Lengths), buffer: Vec::new() }
+        let content_redactor = Arc::new(key.map_or(DigestRedactor::AlreadyHashed, DigestRedactor::Hashed));
+        Digester { content_redactor, length_redactor: Arc::new(DigestRedactor::Lengths), buffer: Vec::new() }
     }
 
     pub(super) fn of(&mut self, output: &Output) -> Digest {
@@ -146,8 +146,8 @@ impl Digester {
             return Digest(xxh3_64(&self.buffer));
         }
         let is_reply = matches!(output, Output::Reply { .. });
-        let digests = Arc::clone(if is_reply { &self.contents } else { &self.lengths });
-        disguised(digests, || codec::encode_into(output, &mut self.buffer));
+        let redactor = Arc::clone(if is_reply { &self.content_redactor } else { &self.length_redactor });
+        disguised(redactor, || codec::encode_into(output, &mut self.buffer));
         Digest(xxh3_64(&self.buffer))
     }
 }

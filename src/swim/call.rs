@@ -15,7 +15,7 @@ const ITEMS_PER_DATAGRAM: usize = 16;
 
 impl Calls {
     /// Returns the members whose metadata is being fetched.
-    pub(super) fn fetches(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn metadata_fetch_owners(&self) -> impl Iterator<Item = NodeId> {
         self.open.values().filter_map(|call| match call.purpose {
             Purpose::Metadata(fetch) => Some(fetch.owner),
             Purpose::Join
@@ -38,15 +38,15 @@ impl Swim {
         if self.calls.open.len() >= CALLS_MAX {
             return false;
         }
-        let call = CallId(self.calls.next);
-        self.calls.next += 1;
-        self.calls.open.insert(call, Call { to, purpose, sent_at: self.now });
-        self.outputs.push(Output::Ask { call, to, question });
+        let call_id = CallId(self.calls.next_id);
+        self.calls.next_id += 1;
+        self.calls.open.insert(call_id, Call { to, purpose, sent_at: self.now });
+        self.outputs.push(Output::Ask { call: call_id, to, question });
         true
     }
 
     /// Answers a request from another member. Every request is answered immediately.
-    pub(super) fn handle_request(&mut self, call: CallId, from: NodeId, question: Question) {
+    pub(super) fn handle_request(&mut self, call_id: CallId, from: NodeId, question: Question) {
         let has_own_id = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
         if has_own_id {
@@ -65,7 +65,7 @@ impl Swim {
                 self.answer_exchange(&wanted, cards, accused, from)
             }
         };
-        self.outputs.push(Output::Answer { call, answer });
+        self.outputs.push(Output::Answer { call: call_id, answer });
     }
 
     /// Processes the answer to one of this member's requests. An answer of the wrong type counts as a failure.
@@ -120,10 +120,10 @@ impl Swim {
 
 /// Returns the cost of a request for the rate limit: roughly the number of datagrams that it would fill.
 fn cost_of(question: &Question) -> u16 {
-    let items = match question {
+    let item_count = match question {
         Question::Join(_) | Question::Ping | Question::Metadata => 0,
         Question::Digest(_) => BUCKETS,
         Question::Exchange { wanted, cards, accused } => wanted.len() + cards.len() + accused.len(),
     };
-    u16::try_from(1 + items / ITEMS_PER_DATAGRAM).unwrap_or(u16::MAX)
+    u16::try_from(1 + item_count / ITEMS_PER_DATAGRAM).unwrap_or(u16::MAX)
 }

@@ -234,39 +234,40 @@ impl Timing {
         Ok(())
     }
 
-    /// Returns the shortest suspicion timeout in a cluster of `n` members.
-    pub(super) fn min_suspicion_timeout(&self, n: usize) -> Duration {
+    /// Returns the shortest suspicion timeout in a cluster of `member_count` members.
+    pub(super) fn min_suspicion_timeout(&self, member_count: usize) -> Duration {
         self.suspicion_min.unwrap_or_else(|| {
-            let factor = u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(n)).max(ONE);
+            let factor = u64::from(self.suspicion_alpha) * logarithm::log10(to_u64(member_count)).max(ONE);
             scale(self.period, factor)
         })
     }
 
-    /// Returns the longest suspicion timeout in a cluster of `n` members. It applies while no other member
+    /// Returns the longest suspicion timeout in a cluster of `member_count` members. It applies while no other member
     /// confirms it.
-    pub(super) fn max_suspicion_timeout(&self, n: usize) -> Duration {
-        self.min_suspicion_timeout(n).saturating_mul(self.suspicion_beta.max(1))
+    pub(super) fn max_suspicion_timeout(&self, member_count: usize) -> Duration {
+        self.min_suspicion_timeout(member_count).saturating_mul(self.suspicion_beta.max(1))
     }
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
-    pub(super) fn confirmations(&self, n: usize) -> usize {
+    pub(super) fn confirmations(&self, member_count: usize) -> usize {
         let wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
         let wanted = wanted.min(CONFIRMATIONS_MAX);
         // Neither this member nor the suspect can confirm.
-        let available = n.saturating_sub(2);
+        let available = member_count.saturating_sub(2);
         if available < wanted { 0 } else { wanted }
     }
 
-    /// Returns how many times an update is sent in a cluster of `n` members.
-    pub(super) fn retransmissions(&self, n: usize) -> u8 {
-        let times = self.retransmit.saturating_mul(logarithm::digits(to_u64(n)));
-        u8::try_from(times.clamp(1, RETRANSMISSIONS_MAX)).expect("it is at most 60")
+    /// Returns how many times an update is sent in a cluster of `member_count` members.
+    pub(super) fn retransmissions(&self, member_count: usize) -> u8 {
+        let transmissions = self.retransmit.saturating_mul(logarithm::digits(to_u64(member_count)));
+        u8::try_from(transmissions.clamp(1, RETRANSMISSIONS_MAX)).expect("it is at most 60")
     }
 
-    /// Returns the interval between table comparisons in a cluster of `n` members. It grows with the cluster.
-    pub(super) fn scaled_sync_interval(&self, n: usize) -> Duration {
+    /// Returns the interval between table comparisons in a cluster of `member_count` members. It grows with the cluster.
+    pub(super) fn scaled_sync_interval(&self, member_count: usize) -> Duration {
         // The factor is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
-        let log2_ceiling = if n <= 32 { 0 } else { logarithm::log2(to_u64(n) - 1) / ONE + 1 };
+        let log2_ceiling =
+            if member_count <= 32 { 0 } else { logarithm::log2(to_u64(member_count) - 1) / ONE + 1 };
         let factor = log2_ceiling.saturating_sub(4).max(1);
         self.sync_interval.saturating_mul(u32::try_from(factor).unwrap_or(1))
     }
@@ -347,11 +348,16 @@ mod tests {
 
     #[test]
     fn limits_grow_logarithmically_with_cluster_size() {
-        let seconds = [10, 100, 1000, 10_000].map(|n| Timing::LAN.min_suspicion_timeout(n).as_secs());
+        let seconds = [10, 100, 1000, 10_000]
+            .map(|member_count| Timing::LAN.min_suspicion_timeout(member_count).as_secs());
         assert_eq!(seconds, [4, 8, 12, 16]);
-        assert_eq!([9, 10, 100, 10_000].map(|n| Timing::LAN.retransmissions(n)), [4, 8, 12, 20]);
-        let syncs = [32, 33, 100, 1000, 10_000].map(|n| Timing::LAN.scaled_sync_interval(n).as_secs() / 30);
+        assert_eq!(
+            [9, 10, 100, 10_000].map(|member_count| Timing::LAN.retransmissions(member_count)),
+            [4, 8, 12, 20]
+        );
+        let syncs = [32, 33, 100, 1000, 10_000]
+            .map(|member_count| Timing::LAN.scaled_sync_interval(member_count).as_secs() / 30);
         assert_eq!(syncs, [1, 2, 3, 6, 10]);
-        assert_eq!([3, 4, 100].map(|n| Timing::LAN.confirmations(n)), [0, 2, 2]);
+        assert_eq!([3, 4, 100].map(|member_count| Timing::LAN.confirmations(member_count)), [0, 2, 2]);
     }
 }

@@ -84,13 +84,14 @@ impl Epoch {
         if known == Some(self) {
             return true;
         }
-        let ahead_max =
+        let ahead_seconds_max =
             if is_accusation { AHEAD_SECONDS_MAX } else { AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS };
-        if self.generation() > wall.0.saturating_add(ahead_max) {
+        if self.generation() > wall.0.saturating_add(ahead_seconds_max) {
             return false;
         }
-        let base = known.filter(|known| known.generation() == self.generation());
-        let incarnation_max = base.map_or(0, Epoch::incarnation).saturating_add(INCARNATION_LEAP_MAX);
+        let known_in_generation = known.filter(|known| known.generation() == self.generation());
+        let incarnation_max =
+            known_in_generation.map_or(0, Epoch::incarnation).saturating_add(INCARNATION_LEAP_MAX);
         !is_accusation || self.incarnation() <= incarnation_max
     }
 }

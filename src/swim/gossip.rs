@@ -34,7 +34,7 @@ pub(super) struct BroadcastQueue {
     /// Links by member index. Members beyond the end are not queued.
     links: Vec<Link>,
     /// Bit sets of the lists that are not empty.
-    occupied: [u64; 2],
+    non_empty_lists: [u64; 2],
     length: usize,
 }
 
@@ -49,7 +49,7 @@ struct List {
 struct Link {
     previous: Option<MemberIndex>,
     next: Option<MemberIndex>,
-    /// Number of its list, as [`pack`] returns it. [`NOT_QUEUED`] if no update about the member is queued.
+    /// Number of its list, as [`list_number_of`] returns it. [`NOT_QUEUED`] if no update about the member is queued.
     list: u8,
 }
 
@@ -65,13 +65,13 @@ impl BroadcastQueue {
     }
 
     pub(super) fn is_queued(&self, index: MemberIndex) -> bool {
-        self.find(index).is_some()
+        self.queue_position(index).is_some()
     }
 
     /// Returns the class of a queued update and the number of its transmissions.
-    fn find(&self, index: MemberIndex) -> Option<(usize, usize)> {
+    fn queue_position(&self, index: MemberIndex) -> Option<(usize, usize)> {
         let link = self.links.get(index.as_usize())?;
-        (link.list != NOT_QUEUED).then(|| unpack(link.list))
+        (link.list != NOT_QUEUED).then(|| class_and_transmissions(link.list))
     }
 
     /// Queues an update about a member, in front of all others of its class.
@@ -89,12 +89,12 @@ impl BroadcastQueue {
         self.release_if_empty();
     }
 
-    /// Counts one transmission of an update, and removes the update after `limit` of them.
-    pub(super) fn count_transmission(&mut self, index: MemberIndex, limit: u8) {
-        let Some((class, sent)) = self.find(index) else { return };
+    /// Counts one transmission of an update, and removes the update after `transmissions_max` of them.
+    pub(super) fn count_transmission(&mut self, index: MemberIndex, transmissions_max: u8) {
+        let Some((class, transmissions)) = self.queue_position(index) else { return };
         self.unlink(index);
-        if sent + 1 < usize::from(limit).min(LISTS_PER_CLASS) {
-            self.link(index, class, sent + 1, false);
+        if transmissions + 1 < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
+            self.link(index, class, transmissions + 1, false);
         }
         self.release_if_empty();
     }
@@ -102,20 +102,20 @@ impl BroadcastQueue {
     /// Offers updates in order, and adds those that `accept` takes to `chosen`. Stops after too many were
     /// declined.
     pub(super) fn offer(&self, chosen: &mut Vec<MemberIndex>, mut accept: impl FnMut(MemberIndex) -> bool) {
-        let mut misses = 0;
+        let mut skipped_count = 0;
         for class in [BAD_NEWS, GOOD_NEWS] {
-            let mut occupied = self.occupied[class];
-            while occupied != 0 {
-                let sent = to_usize(occupied.trailing_zeros());
+            let mut remaining_lists = self.non_empty_lists[class];
+            while remaining_lists != 0 {
+                let transmissions = to_usize(remaining_lists.trailing_zeros());
                 // This clears the lowest bit that is set.
-                occupied &= occupied - 1;
-                let mut cursor = self.lists[class][sent].head;
+                remaining_lists &= remaining_lists - 1;
+                let mut cursor = self.lists[class][transmissions].head;
                 while let Some(index) = cursor {
                     if accept(index) {
                         chosen.push(index);
                     } else {
-                        misses += 1;
-                        if misses > SKIPPED_MAX {
+                        skipped_count += 1;
+                        if skipped_count > SKIPPED_MAX {
                             return;
                         }
                     }
@@ -136,34 +136,34 @@ impl BroadcastQueue {
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, index: MemberIndex, class: usize, sent: usize, at_front: bool) {
+    fn link(&mut self, index: MemberIndex, class: usize, transmissions: usize, at_front: bool) {
         let lists = &mut self.lists[class];
-        if lists.len() <= sent {
-            lists.resize(sent + 1, List::default());
+        if lists.len() <= transmissions {
+            lists.resize(transmissions + 1, List::default());
         }
-        let list = &mut lists[sent];
-        let list_number = pack(class, sent);
+        let list = &mut lists[transmissions];
+        let list_number = list_number_of(class, transmissions);
         if at_front {
             self.links[index.as_usize()] = Link { previous: None, next: list.head, list: list_number };
             match list.head.replace(index) {
-                Some(second) => self.links[second.as_usize()].previous = Some(index),
+                Some(old_head) => self.links[old_head.as_usize()].previous = Some(index),
                 None => list.tail = Some(index),
             }
         } else {
             self.links[index.as_usize()] = Link { previous: list.tail, next: None, list: list_number };
             match list.tail.replace(index) {
-                Some(last) => self.links[last.as_usize()].next = Some(index),
+                Some(old_tail) => self.links[old_tail.as_usize()].next = Some(index),
                 None => list.head = Some(index),
             }
         }
-        self.occupied[class] |= 1 << sent;
+        self.non_empty_lists[class] |= 1 << transmissions;
         self.length += 1;
     }
 
     fn unlink(&mut self, index: MemberIndex) {
-        let Some((class, sent)) = self.find(index) else { return };
+        let Some((class, transmissions)) = self.queue_position(index) else { return };
         let Link { previous, next, .. } = core::mem::replace(&mut self.links[index.as_usize()], Link::NONE);
-        let list = &mut self.lists[class][sent];
+        let list = &mut self.lists[class][transmissions];
         match previous {
             Some(previous) => self.links[previous.as_usize()].next = next,
             None => list.head = next,
@@ -173,7 +173,7 @@ impl BroadcastQueue {
             None => list.tail = previous,
         }
         if list.head.is_none() {
-            self.occupied[class] &= !(1 << sent);
+            self.non_empty_lists[class] &= !(1 << transmissions);
         }
         self.length -= 1;
     }
@@ -199,12 +199,12 @@ fn class_of(state: State) -> usize {
 }
 
 /// Returns the number of the list for a class and a number of transmissions.
-fn pack(class: usize, sent: usize) -> u8 {
-    u8::try_from(class * LISTS_PER_CLASS + sent).expect("there are 128 lists")
+fn list_number_of(class: usize, transmissions: usize) -> u8 {
+    u8::try_from(class * LISTS_PER_CLASS + transmissions).expect("there are 128 lists")
 }
 
 /// Returns the class and the number of transmissions of a list.
-fn unpack(list: u8) -> (usize, usize) {
+fn class_and_transmissions(list: u8) -> (usize, usize) {
     (usize::from(list) / LISTS_PER_CLASS, usize::from(list) % LISTS_PER_CLASS)
 }
 

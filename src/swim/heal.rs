@@ -27,7 +27,7 @@ const CLUSTER_ATTEMPTS: u64 = 10;
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of attempts of such a member per interval.
 const ISOLATED_ATTEMPTS: usize = 3;
-/// Factor for `recently_dead`. Members that died within the resulting time are preferred here.
+/// Factor for `recently_dead_count`. Members that died within the resulting time are preferred here.
 const RECENTLY_DEAD_FACTOR: u32 = 4;
 
 /// Maximum number of random draws in search of a member that is dead and has not left.
@@ -35,28 +35,29 @@ const DEAD_DRAWS_MAX: usize = 4;
 
 impl Healing {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next
+        self.next_attempt_at
     }
 }
 
 impl Swim {
     /// Starts the timer if a member is dead or a seed may lead to unknown members, and stops it otherwise.
     pub(super) fn arm_healing(&mut self) {
-        let is_idle = matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
+        let is_outside_cluster =
+            matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
         let may_find_members = |seed: &Seed| seed.may_change() || seed.is_lost(&self.table);
         let has_candidates = !self.table.dead().is_empty() || self.joining.seeds.iter().any(may_find_members);
-        if is_idle || !has_candidates {
-            self.healing.next = None;
-        } else if self.healing.next.is_none() {
+        if is_outside_cluster || !has_candidates {
+            self.healing.next_attempt_at = None;
+        } else if self.healing.next_attempt_at.is_none() {
             let interval = self.heal_interval();
-            let wait = random_delay(&mut self.rngs.heal, interval);
-            self.healing.next = Some(self.now + wait.max(Duration::from_nanos(1)));
+            let delay = random_delay(&mut self.rngs.heal, interval);
+            self.healing.next_attempt_at = Some(self.now + delay.max(Duration::from_nanos(1)));
         }
     }
 
     /// Restarts the timer with a short interval, because no live member is left.
     pub(super) fn reset_heal_timer(&mut self) {
-        self.healing.next = None;
+        self.healing.next_attempt_at = None;
     }
 
     fn heal_interval(&self) -> Duration {
@@ -68,18 +69,18 @@ impl Swim {
     }
 
     pub(super) fn heal_if_due(&mut self) {
-        if self.healing.next.is_none_or(|next| next > self.now) {
+        if self.healing.next_attempt_at.is_none_or(|next| next > self.now) {
             return;
         }
-        self.healing.next = Some(self.now + self.heal_interval());
+        self.healing.next_attempt_at = Some(self.now + self.heal_interval());
         if self.lifecycle == Lifecycle::Isolated {
             for _ in 0..ISOLATED_ATTEMPTS {
                 self.attempt_heal();
             }
             return;
         }
-        let n = to_u64(self.table.size());
-        if self.rngs.heal.chance(CLUSTER_ATTEMPTS.min(n), n) {
+        let member_count = to_u64(self.table.size());
+        if self.rngs.heal.chance(CLUSTER_ATTEMPTS.min(member_count), member_count) {
             self.attempt_heal();
         }
     }
@@ -91,21 +92,23 @@ impl Swim {
         }
         // Dead members may be many, and seeds are few: half of the attempts go to a lost seed.
         let seeds = &self.joining.seeds;
-        let lost: Vec<usize> = (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
-        if !lost.is_empty() && (self.table.dead().is_empty() || self.rngs.heal.chance(1, 2)) {
-            let bound = to_u64(lost.len());
-            let chosen = to_usize(self.rngs.heal.below(bound));
-            self.ping_seed(lost[chosen]);
+        let lost_seeds: Vec<usize> =
+            (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
+        if !lost_seeds.is_empty() && (self.table.dead().is_empty() || self.rngs.heal.chance(1, 2)) {
+            let bound = to_u64(lost_seeds.len());
+            let position = to_usize(self.rngs.heal.below(bound));
+            self.ping_seed(lost_seeds[position]);
             return;
         }
         // Members that died recently are more likely to be back, so they get half of the other attempts.
-        let recently_dead = self
-            .tombstones
-            .recently_dead(self.now, self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR));
-        if recently_dead > 0 && self.rngs.heal.chance(1, 2) {
-            let bound = to_u64(recently_dead);
-            let chosen = to_usize(self.rngs.heal.below(bound));
-            if let Some(id) = self.tombstones.recent(chosen)
+        let recently_dead_count = self.tombstones.recently_dead_count(
+            self.now,
+            self.config.timing.recently_dead.saturating_mul(RECENTLY_DEAD_FACTOR),
+        );
+        if recently_dead_count > 0 && self.rngs.heal.chance(1, 2) {
+            let bound = to_u64(recently_dead_count);
+            let position = to_usize(self.rngs.heal.below(bound));
+            if let Some(id) = self.tombstones.nth_recently_dead(position)
                 && self.is_dead(id)
                 && let Some(to) = self.target_of(id)
             {
@@ -134,8 +137,8 @@ impl Swim {
     }
 
     /// Pings addresses of a seed at which no live member is known.
-    pub(super) fn ping_seed(&mut self, seed: usize) {
-        for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.rngs.heal) {
+    pub(super) fn ping_seed(&mut self, seed_index: usize) {
+        for address in self.joining.seeds[seed_index].lost_addresses(&self.table, &mut self.rngs.heal) {
             self.send_heal_ping(Target { id: None, address });
         }
     }

@@ -87,15 +87,15 @@ impl Swim {
     ///
     /// Another address may be that of a clone without seeds, which would otherwise never be detected.
     pub(super) fn handle_discovered(&mut self, id: NodeId, address: SocketAddr) {
-        let live_at =
+        let live_address =
             self.member(id).filter(|member| member.state.is_live()).map(|member| member.record.address);
         let is_leaving = self.lifecycle == Lifecycle::Leaving;
-        let is_known = id == self.config.id || live_at == Some(address);
+        let is_known = id == self.config.id || live_address == Some(address);
         if is_known || is_leaving || self.has_open_join_request(id) {
             return;
         }
         // With the ID, the transport would use its connection to the other address.
-        let id = if live_at.is_some() { None } else { Some(id) };
+        let id = if live_address.is_some() { None } else { Some(id) };
         let card = self.own_card();
         self.send_request(Target { id, address }, Purpose::Join, Question::Join(card));
     }
@@ -132,7 +132,7 @@ impl Swim {
     pub(super) fn answer_join(&mut self, from: NodeId, card: &Card) -> Answer {
         let entry = self.table.find(from).map(|index| self.table.entry(index));
         let earlier_run = entry.filter(|entry| entry.boot != card.record.boot);
-        let known = earlier_run.map(|entry| (entry.epoch, entry.boot));
+        let earlier_epoch_and_boot = earlier_run.map(|entry| (entry.epoch, entry.boot));
         if card.record.id == from {
             self.apply_card(card, true, true);
         } else {
@@ -150,7 +150,7 @@ impl Swim {
             }
         }
         cards.extend(indexes.into_iter().filter_map(|index| self.current_card(index)));
-        Answer::Welcome { cards, known }
+        Answer::Welcome { cards, known: earlier_epoch_and_boot }
     }
 
     /// Processes the answer to a join request.
@@ -159,10 +159,10 @@ impl Swim {
         to: Target,
         from: NodeId,
         cards: Vec<Card>,
-        known: Option<(Epoch, u32)>,
+        earlier_epoch_and_boot: Option<(Epoch, u32)>,
     ) {
         self.joining.record_member(to.address, from);
-        if let Some((epoch, boot)) = known {
+        if let Some((epoch, boot)) = earlier_epoch_and_boot {
             self.apply_own_id_claim(epoch, boot, None);
         }
         for card in cards.iter().take(WELCOME_MAX + 1) {

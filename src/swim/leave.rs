@@ -21,7 +21,7 @@ const FINAL_ROUNDS: u32 = 3;
 
 impl LeaveState {
     pub(super) fn deadline(&self) -> Instant {
-        self.next
+        self.next_round_at
     }
 }
 
@@ -34,17 +34,17 @@ impl Swim {
         self.raise_epoch_above(self.own.record().epoch);
         self.lifecycle = Lifecycle::Leaving;
         self.leave_state = Some(LeaveState {
-            next: self.now,
-            rounds: 0,
-            sequences: Vec::new(),
-            acks: 0,
+            next_round_at: self.now,
+            round_count: 0,
+            unacked_sequences: Vec::new(),
+            ack_count: 0,
             final_rounds_left: None,
         });
         self.announce_leave();
     }
 
     pub(super) fn leave_if_due(&mut self) {
-        if self.leave_state.as_ref().is_some_and(|leave_state| leave_state.next <= self.now) {
+        if self.leave_state.as_ref().is_some_and(|leave_state| leave_state.next_round_at <= self.now) {
             self.announce_leave();
         }
     }
@@ -52,14 +52,14 @@ impl Swim {
     /// Runs one round: sends the announcement to some random members, unless there are enough acks.
     fn announce_leave(&mut self) {
         let fanout = to_usize(self.table.size().ilog2()).max(ACKS_NEEDED);
-        let needed = ACKS_NEEDED.min(self.table.live().len());
+        let acks_needed = ACKS_NEEDED.min(self.table.live().len());
         let interval = self.config.timing.gossip_interval;
         let Some(leave_state) = &mut self.leave_state else { return };
-        leave_state.rounds += 1;
-        leave_state.next = self.now + interval;
-        if leave_state.acks >= needed || leave_state.rounds > ROUNDS_MAX {
+        leave_state.round_count += 1;
+        leave_state.next_round_at = self.now + interval;
+        if leave_state.ack_count >= acks_needed || leave_state.round_count > ROUNDS_MAX {
             let rounds_left = leave_state.final_rounds_left.get_or_insert(FINAL_ROUNDS);
-            if *rounds_left == 0 || needed == 0 {
+            if *rounds_left == 0 || acks_needed == 0 {
                 self.leave_state = None;
                 self.lifecycle = Lifecycle::Gone;
                 self.emit(Event::Left(self.config.id));
@@ -71,7 +71,7 @@ impl Swim {
         for index in self.random_helpers(fanout, self.config.id) {
             let sequence = self.probing.next_sequence();
             if let Some(leave_state) = &mut self.leave_state {
-                leave_state.sequences.push(sequence);
+                leave_state.unacked_sequences.push(sequence);
             }
             let to = self.target_at(index);
             self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::OwnRecord);
@@ -80,10 +80,10 @@ impl Swim {
 
     pub(super) fn handle_leave_ack(&mut self, sequence: u32) {
         if let Some(leave_state) = &mut self.leave_state
-            && let Some(position) = leave_state.sequences.iter().position(|sent| *sent == sequence)
+            && let Some(position) = leave_state.unacked_sequences.iter().position(|sent| *sent == sequence)
         {
-            leave_state.sequences.swap_remove(position);
-            leave_state.acks += 1;
+            leave_state.unacked_sequences.swap_remove(position);
+            leave_state.ack_count += 1;
         }
     }
 }

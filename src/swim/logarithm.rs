@@ -32,9 +32,9 @@ pub(super) fn log2(n: u64) -> u64 {
 
 /// Returns the decimal logarithm of `n` in fixed point. It is exact for powers of ten.
 pub(super) fn log10(n: u64) -> u64 {
-    let digits = u64::from(n.max(1).ilog10());
+    let exponent = u64::from(n.max(1).ilog10());
     if n == 10_u64.pow(n.max(1).ilog10()) {
-        return digits << 16;
+        return exponent << 16;
     }
     (log2(n) * LOG10_OF_2) >> 16
 }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn digits_is_the_ceiling_of_the_logarithm_of_one_more() {
-        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(digits), [0, 1, 1, 2, 2, 3, 4, 5]);
+        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(exponent), [0, 1, 1, 2, 2, 3, 4, 5]);
     }
 
     #[test]

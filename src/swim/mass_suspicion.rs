@@ -37,24 +37,29 @@ impl Swim {
     /// Returns the time before which no such suspect is declared dead, if there is a mass suspicion. The
     /// application is notified when it begins.
     pub(super) fn check_mass_suspicion(&mut self, zone: u16) -> Option<Instant> {
-        let size = self.suspicions.len() + 1;
+        let suspect_count = self.suspicions.len() + 1;
         if let Some(until) = self.mass_suspicion.until {
-            if self.now < until && size > self.mass_suspicion.size {
+            if self.now < until && suspect_count > self.mass_suspicion.initial_suspect_count {
                 self.stats.damped += 1;
                 return Some(until);
             }
             self.mass_suspicion = MassSuspicion::default();
         }
-        let in_zone = self.suspicions.in_zone(zone) + 1;
+        let suspects_in_zone = self.suspicions.count_in_zone(zone) + 1;
         let normal_max = self.normal_suspects_max();
-        let is_zone_unreachable = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
-        if size > normal_max || is_zone_unreachable {
+        let is_zone_unreachable =
+            suspects_in_zone > NORMAL_SUSPECTS_MAX && suspects_in_zone * 2 > self.table.zone_size(zone);
+        if suspect_count > normal_max || is_zone_unreachable {
             let timing = &self.config.timing;
-            let n = self.table.size();
+            let member_count = self.table.size();
             let elapsed = self.period() * self.roll_call.rounds_with_more_silent_than(normal_max);
-            let remaining = timing.max_suspicion_timeout(n).saturating_sub(elapsed);
-            let until = self.now + remaining.max(timing.min_suspicion_timeout(n));
-            self.mass_suspicion = MassSuspicion { until: Some(until), size, is_extended: false };
+            let remaining = timing.max_suspicion_timeout(member_count).saturating_sub(elapsed);
+            let until = self.now + remaining.max(timing.min_suspicion_timeout(member_count));
+            self.mass_suspicion = MassSuspicion {
+                until: Some(until),
+                initial_suspect_count: suspect_count,
+                is_extended: false,
+            };
             self.suspicions.hold(until);
             self.emit(Event::ZoneUnreachable(zone));
         }
@@ -69,11 +74,11 @@ impl Swim {
     /// Handles the answer of a suspect. Returns whether there is a mass suspicion.
     pub(super) fn handle_mass_suspicion_answer(&mut self) -> bool {
         let Some(until) = self.mass_suspicion.until.filter(|until| self.now < *until) else { return false };
-        let shortest = self.config.timing.min_suspicion_timeout(self.table.size());
-        if until < self.now + shortest && !self.mass_suspicion.is_extended {
+        let timeout_min = self.config.timing.min_suspicion_timeout(self.table.size());
+        if until < self.now + timeout_min && !self.mass_suspicion.is_extended {
             self.mass_suspicion.is_extended = true;
-            self.mass_suspicion.until = Some(until + shortest);
-            self.suspicions.hold(until + shortest);
+            self.mass_suspicion.until = Some(until + timeout_min);
+            self.suspicions.hold(until + timeout_min);
         }
         true
     }

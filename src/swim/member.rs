@@ -100,24 +100,24 @@ pub(super) enum Verdict {
     Incomplete,
 }
 
-/// Decides about a claim of epoch `claimed`, given the known state and epoch of the member in `known`.
-pub(super) fn check_claim(claim: Claim, claimed: Epoch, known: Option<(State, Epoch)>) -> Verdict {
-    let Some((state, epoch)) = known else {
+/// Decides about a claim of epoch `claimed_epoch`, given the known state and epoch of the member in `known`.
+pub(super) fn check_claim(claim: Claim, claimed_epoch: Epoch, known: Option<(State, Epoch)>) -> Verdict {
+    let Some((state, known_epoch)) = known else {
         return if claim == Claim::Suspect { Verdict::Incomplete } else { Verdict::Accept };
     };
-    let is_newer = claimed > epoch;
+    let is_newer = claimed_epoch > known_epoch;
     let is_accepted = match (claim, state) {
         (Claim::Alive, State::Alive | State::Suspect | State::Dead) => is_newer,
-        (Claim::Alive, State::Left) => is_newer && claimed.generation() > epoch.generation(),
-        (Claim::Dead, State::Alive) if claimed >= epoch => return Verdict::Doubt,
+        (Claim::Alive, State::Left) => is_newer && claimed_epoch.generation() > known_epoch.generation(),
+        (Claim::Dead, State::Alive) if claimed_epoch >= known_epoch => return Verdict::Doubt,
         (Claim::Dead, State::Alive) => false,
         (Claim::Suspect, State::Alive)
         | (Claim::Dead, State::Suspect)
-        | (Claim::Left, State::Alive | State::Suspect) => claimed >= epoch,
-        (Claim::Suspect, State::Suspect) if claimed == epoch => return Verdict::Confirm,
+        | (Claim::Left, State::Alive | State::Suspect) => claimed_epoch >= known_epoch,
+        (Claim::Suspect, State::Suspect) if claimed_epoch == known_epoch => return Verdict::Confirm,
         (Claim::Suspect, State::Suspect | State::Dead) | (Claim::Dead, State::Dead) => is_newer,
         (Claim::Suspect | Claim::Dead, State::Left) => false,
-        (Claim::Left, State::Dead) => claimed >= epoch,
+        (Claim::Left, State::Dead) => claimed_epoch >= known_epoch,
         (Claim::Left, State::Left) => is_newer,
     };
     if is_accepted { Verdict::Accept } else { Verdict::Ignore }
@@ -180,8 +180,9 @@ mod tests {
         ];
         let known = epoch(5, 5);
         for (claim, state, expected) in table {
-            let claimed = [epoch(5, 4), known, epoch(5, 6), epoch(6, 0)];
-            let verdicts = claimed.map(|claimed| check_claim(claim, claimed, Some((state, known))));
+            let claimed_epoch = [epoch(5, 4), known, epoch(5, 6), epoch(6, 0)];
+            let verdicts =
+                claimed_epoch.map(|claimed_epoch| check_claim(claim, claimed_epoch, Some((state, known))));
             assert_eq!(verdicts, expected, "{claim:?} about a member that is held {state:?}");
         }
         let strangers = [C::Alive, C::Suspect, C::Dead, C::Left].map(|claim| check_claim(claim, known, None));

@@ -24,34 +24,34 @@ const CANDIDATES_MAX: usize = 64;
 
 impl MetadataCache {
     pub(super) fn of(&self, id: NodeId) -> &[u8] {
-        self.all.get(&id).map(|cached| cached.bytes.as_slice()).unwrap_or_default()
+        self.by_member.get(&id).map(|cached| cached.bytes.as_slice()).unwrap_or_default()
     }
 
     /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
     pub(super) fn inline(&self, record: &Record) -> Option<&[u8]> {
-        let cached = self.all.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
+        let cached = self.by_member.get(&record.id).filter(|cached| cached.hash == record.metadata_hash)?;
         (cached.bytes.len() <= METADATA_INLINE_MAX).then_some(cached.bytes.as_slice())
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
-        self.all.remove(&id);
-        self.wanted.remove(&id);
+        self.by_member.remove(&id);
+        self.to_fetch.remove(&id);
     }
 
     /// Returns the stored version of a member's metadata, or 0 if there is none from the process with this boot number.
     fn version(&self, id: NodeId, boot: u32) -> u32 {
-        self.all.get(&id).filter(|cached| cached.boot == boot).map_or(0, |cached| cached.version)
+        self.by_member.get(&id).filter(|cached| cached.boot == boot).map_or(0, |cached| cached.version)
     }
 
-    fn next_wanted(&mut self) -> Option<NodeId> {
+    fn next_to_fetch(&mut self) -> Option<NodeId> {
         let after_last = self.last_requested.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self
-            .wanted
+            .to_fetch
             .range((after_last, Bound::Unbounded))
             .next()
-            .or_else(|| self.wanted.first())
+            .or_else(|| self.to_fetch.first())
             .copied()?;
-        self.wanted.remove(&next);
+        self.to_fetch.remove(&next);
         self.last_requested = Some(next);
         Some(next)
     }
@@ -68,30 +68,33 @@ impl Swim {
         let cached_version = self.metadata_cache.version(id, boot);
         // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
         let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
-        if let Some(cached) = self.metadata_cache.all.get_mut(&id).filter(|cached| cached.hash == hash) {
+        if let Some(cached) = self.metadata_cache.by_member.get_mut(&id).filter(|cached| cached.hash == hash)
+        {
             cached.boot = boot;
             cached.version = version.max(cached_version);
         } else if hash_of(bytes) == hash && version >= cached_version {
-            self.metadata_cache.all.insert(id, CachedMetadata { bytes: bytes.to_vec(), hash, boot, version });
+            self.metadata_cache
+                .by_member
+                .insert(id, CachedMetadata { bytes: bytes.to_vec(), hash, boot, version });
         } else {
             return self.schedule_metadata_fetch(id);
         }
-        self.metadata_cache.wanted.remove(&id);
+        self.metadata_cache.to_fetch.remove(&id);
     }
 
     pub(super) fn schedule_metadata_fetch(&mut self, id: NodeId) {
         if self.table.find(id).is_some() {
-            self.metadata_cache.wanted.insert(id);
+            self.metadata_cache.to_fetch.insert(id);
         }
     }
 
     /// Requests missing metadata, up to the limit on fetches in progress.
     pub(super) fn fetch_metadata(&mut self) {
-        for _ in 0..self.metadata_cache.wanted.len().min(CANDIDATES_MAX) {
-            if self.calls.fetches().count() >= FETCHES_MAX {
+        for _ in 0..self.metadata_cache.to_fetch.len().min(CANDIDATES_MAX) {
+            if self.calls.metadata_fetch_owners().count() >= FETCHES_MAX {
                 return;
             }
-            let Some(id) = self.metadata_cache.next_wanted() else { return };
+            let Some(id) = self.metadata_cache.next_to_fetch() else { return };
             let Some(index) = self.table.find(id) else { continue };
             if !self.table.entry(index).state.is_live() {
                 continue;
@@ -99,8 +102,8 @@ impl Swim {
             let entry = self.table.entry(index);
             let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
             // With one fetch per owner, its answers arrive in order.
-            let is_open = self.calls.fetches().any(|owner| owner == id);
-            if is_open || !self.send_request(self.target_at(index), purpose, Question::Metadata) {
+            let has_open_fetch = self.calls.metadata_fetch_owners().any(|owner| owner == id);
+            if has_open_fetch || !self.send_request(self.target_at(index), purpose, Question::Metadata) {
                 self.schedule_metadata_fetch(id);
             }
         }
@@ -125,11 +128,13 @@ impl Swim {
         let matches_record = record.metadata_version == version && record.metadata_hash == hash;
         let is_newer = record.boot == fetch.boot && version > self.metadata_cache.version(id, record.boot);
         if (matches_record || is_newer) && bytes.len() <= METADATA_MAX {
-            self.metadata_cache.all.insert(id, CachedMetadata { bytes, hash, boot: record.boot, version });
+            self.metadata_cache
+                .by_member
+                .insert(id, CachedMetadata { bytes, hash, boot: record.boot, version });
             self.emit(Event::Updated(id));
         }
         if matches_record {
-            self.metadata_cache.wanted.remove(&id);
+            self.metadata_cache.to_fetch.remove(&id);
         } else if version <= record.metadata_version && record.epoch == fetch.epoch {
             // The owner answered after it had published this record, so another member altered the record on the way.
             // The owner must publish it again with a higher epoch.

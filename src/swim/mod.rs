@@ -135,12 +135,12 @@ pub use crate::base::time::WallSeconds;
 pub struct Swim {
     now: Instant,
     /// Earliest deadline of all timers, as of the last step.
-    due: Option<Instant>,
+    next_deadline: Option<Instant>,
     /// Earliest deadline of all timers except the probe's, which is the only one that changes in most steps.
     other_timers_due: Option<Instant>,
     lifecycle: Lifecycle,
     /// Hash of the cluster name. Datagrams with another tag are dropped.
-    tag: [u8; 4],
+    cluster_tag: [u8; 4],
     wall: WallSeconds,
     outputs: Outbox,
     table: Table,
@@ -206,7 +206,7 @@ impl Swim {
         let first_probe = now + random_delay(&mut rngs.probe, config.timing.period);
         let lifecycle = if config.seeds.is_empty() { Lifecycle::Idle } else { Lifecycle::Joining };
         let mut swim = Swim {
-            tag: message::tag_of(&config.cluster),
+            cluster_tag: message::tag_of(&config.cluster),
             now,
             wall,
             lifecycle,
@@ -228,7 +228,7 @@ impl Swim {
             leave_state: None,
             rate_limit: RateLimit::default(),
             rngs,
-            due: None,
+            next_deadline: None,
             other_timers_due: None,
             outputs: Outbox::default(),
             stats: Stats::default(),
@@ -252,7 +252,7 @@ impl Swim {
     /// Changes the address of this member, and announces it to the others.
     pub fn relocate(&mut self, now: Instant, address: SocketAddr) {
         self.advance_time(now);
-        if !self.is_silent() {
+        if !self.has_stopped() {
             self.change_address(address);
             self.finish_step();
         }
@@ -327,8 +327,8 @@ impl Swim {
     ///
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        let all = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
-        all.chain(self.table.dead().iter().copied()).map(|index| self.view(index))
+        let live = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
+        live.chain(self.table.dead().iter().copied()).map(|index| self.view(index))
     }
 
     /// Returns the counters of this member.
@@ -383,7 +383,7 @@ impl Swim {
     }
 
     /// Checks whether this member has left or was fenced, and so sends nothing.
-    fn is_silent(&self) -> bool {
+    fn has_stopped(&self) -> bool {
         matches!(self.lifecycle, Lifecycle::Gone | Lifecycle::Fenced)
     }
 
@@ -399,12 +399,12 @@ impl Swim {
     fn advance_time(&mut self, now: Instant) {
         assert!(now >= self.now, "time went back from {} to {now}", self.now);
         // A timer that was due before the last call was already late then, and that delay has been counted.
-        let due = self.due.map(|due| due.max(self.now));
+        let due = self.next_deadline.map(|due| due.max(self.now));
         self.now = now;
         let Some(due) = due else { return };
-        let late = now.saturating_since(due);
-        if late > (self.period() / 2).max(STALL_MIN) {
-            self.recover_from_stall(late);
+        let lateness = now.saturating_since(due);
+        if lateness > (self.period() / 2).max(STALL_MIN) {
+            self.recover_from_stall(lateness);
         }
     }
 
@@ -428,7 +428,7 @@ impl Swim {
         self.arm_gossip();
         self.arm_healing();
         self.other_timers_due = self.other_timers_deadline();
-        self.due = if self.is_silent() { None } else { Some(self.next_due()) };
+        self.next_deadline = if self.has_stopped() { None } else { Some(self.earliest_deadline()) };
     }
 
     /// Updates the deadline after a step that changed nothing but the probe.
@@ -442,7 +442,7 @@ impl Swim {
             !self.syncing.has_accusations() || self.sender.deadline().is_some(),
             "the accused are told"
         );
-        self.due = Some(self.next_due());
+        self.next_deadline = Some(self.earliest_deadline());
     }
 
     /// Checks that no updates are queued and no suspicion or roll call is in progress.
@@ -450,7 +450,7 @@ impl Swim {
         self.broadcasts.len() == 0 && self.suspicions.len() == 0 && self.roll_call.deadline().is_none()
     }
 
-    fn next_due(&self) -> Instant {
+    fn earliest_deadline(&self) -> Instant {
         let probe = self.probing.deadline();
         self.other_timers_due.map_or(probe, |due| due.min(probe))
     }
@@ -476,7 +476,7 @@ impl Machine for Swim {
 
     fn handle(&mut self, now: Instant, input: Input) {
         self.advance_time(now);
-        if self.is_silent() {
+        if self.has_stopped() {
             return;
         }
         match input {
@@ -499,7 +499,7 @@ impl Machine for Swim {
 
     fn handle_timeout(&mut self, now: Instant) {
         self.advance_time(now);
-        if self.is_silent() {
+        if self.has_stopped() {
             return;
         }
         let was_quiet = self.is_quiet();
@@ -523,7 +523,7 @@ impl Machine for Swim {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.due
+        self.next_deadline
     }
 }
 

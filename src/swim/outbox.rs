@@ -17,29 +17,29 @@ const RETAINED_CAPACITY: usize = 64;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Outbox {
     first: Option<Output>,
-    others: VecDeque<Output>,
+    overflow: VecDeque<Output>,
 }
 
 impl Outbox {
     pub(super) fn push(&mut self, output: Output) {
-        if self.first.is_none() && self.others.is_empty() {
+        if self.first.is_none() && self.overflow.is_empty() {
             self.first = Some(output);
         } else {
-            self.others.push_back(output);
+            self.overflow.push_back(output);
         }
     }
 
     pub(super) fn pop(&mut self) -> Option<Output> {
-        let output = self.first.take().or_else(|| self.others.pop_front());
-        if output.is_none() && self.others.capacity() > RETAINED_CAPACITY {
-            self.others.shrink_to(RETAINED_CAPACITY);
+        let output = self.first.take().or_else(|| self.overflow.pop_front());
+        if output.is_none() && self.overflow.capacity() > RETAINED_CAPACITY {
+            self.overflow.shrink_to(RETAINED_CAPACITY);
         }
         output
     }
 
     pub(super) fn clear(&mut self) {
         self.first = None;
-        self.others.clear();
+        self.overflow.clear();
     }
 }
 
@@ -61,8 +61,8 @@ mod tests {
         for number in 1..1000 {
             assert_eq!(outbox.pop(), Some(output(number)));
         }
-        assert!(outbox.others.capacity() > RETAINED_CAPACITY);
+        assert!(outbox.overflow.capacity() > RETAINED_CAPACITY);
         assert_eq!(outbox.pop(), None);
-        assert_eq!(outbox.others.capacity(), RETAINED_CAPACITY);
+        assert_eq!(outbox.overflow.capacity(), RETAINED_CAPACITY);
     }
 }

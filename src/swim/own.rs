@@ -46,8 +46,8 @@ const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 const CLOCK_WITNESSES_MAX: usize = 16;
 
 impl RelativeStart {
-    fn of(duplicate: Epoch, own: Epoch) -> RelativeStart {
-        match duplicate.generation().cmp(&own.generation()) {
+    fn of(duplicate: Epoch, own_epoch: Epoch) -> RelativeStart {
+        match duplicate.generation().cmp(&own_epoch.generation()) {
             Ordering::Greater => RelativeStart::Later,
             Ordering::Equal if duplicate.incarnation() == 0 => RelativeStart::InTheSameSecond,
             Ordering::Equal | Ordering::Less => RelativeStart::Earlier,
@@ -67,7 +67,12 @@ impl LocalMember {
             metadata_version: if has_metadata { 1 } else { 0 },
             metadata_hash: if has_metadata { hash_of(&config.metadata) } else { 0 },
         };
-        LocalMember { record, stale_answered_at: None, conflict_reported_at: None, duplicate: None }
+        LocalMember {
+            record,
+            stale_accusation_answered_at: None,
+            conflict_reported_at: None,
+            duplicate: None,
+        }
     }
 
     pub(super) fn record(&self) -> &Record {
@@ -86,18 +91,18 @@ impl Swim {
     pub(super) fn handle_own_accusation(
         &mut self,
         epoch: Epoch,
-        by: Option<NodeId>,
+        accuser_id: Option<NodeId>,
         reply_to: Option<Target>,
     ) {
         if self.lifecycle == Lifecycle::Leaving {
             return;
         }
-        let own = self.own.record.epoch;
-        if !epoch.is_plausible(true, Some(own), self.wall) {
+        let own_epoch = self.own.record.epoch;
+        if !epoch.is_plausible(true, Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
-        if epoch < own {
+        if epoch < own_epoch {
             self.answer_stale_accusation(reply_to);
             return;
         }
@@ -105,7 +110,8 @@ impl Swim {
         self.raise_epoch_above(epoch);
         self.raise_awareness(1);
         let forwarder = reply_to.and_then(|to| to.id);
-        let accuser = if by == forwarder { None } else { by.and_then(|id| self.target_of(id)) };
+        let accuser =
+            if accuser_id == forwarder { None } else { accuser_id.and_then(|id| self.target_of(id)) };
         for to in [reply_to, accuser].into_iter().flatten() {
             self.send_own_record(to);
         }
@@ -113,9 +119,10 @@ impl Swim {
 
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
-        let is_due = self.own.stale_answered_at.is_none_or(|last| self.now >= last + self.period());
+        let is_due =
+            self.own.stale_accusation_answered_at.is_none_or(|last| self.now >= last + self.period());
         if is_due && let Some(to) = reply_to {
-            self.own.stale_answered_at = Some(self.now);
+            self.own.stale_accusation_answered_at = Some(self.now);
             self.send_own_record(to);
         }
     }
@@ -130,11 +137,12 @@ impl Swim {
     }
 
     /// Starts a later generation than the one in which this member has left, as a peer remembers it.
-    pub(super) fn start_later_generation(&mut self, left_at: Epoch) {
-        let own = self.own.record.epoch;
-        let is_current = self.lifecycle != Lifecycle::Leaving && left_at.generation() >= own.generation();
-        if is_current && left_at.is_plausible(true, None, self.wall) {
-            self.publish_epoch(left_at.next_generation());
+    pub(super) fn start_later_generation(&mut self, left_epoch: Epoch) {
+        let own_epoch = self.own.record.epoch;
+        let is_current =
+            self.lifecycle != Lifecycle::Leaving && left_epoch.generation() >= own_epoch.generation();
+        if is_current && left_epoch.is_plausible(true, None, self.wall) {
+            self.publish_epoch(left_epoch.next_generation());
         }
     }
 
@@ -148,11 +156,11 @@ impl Swim {
 
     /// Handles an Alive claim with this member's ID, made by itself or by another process.
     pub(super) fn apply_own_id_claim(&mut self, epoch: Epoch, boot: u32, address: Option<SocketAddr>) {
-        let own = self.own.record.epoch;
-        if epoch < own || (epoch == own && self.own.is_own_claim(boot, address)) {
+        let own_epoch = self.own.record.epoch;
+        if epoch < own_epoch || (epoch == own_epoch && self.own.is_own_claim(boot, address)) {
             return;
         }
-        if !epoch.is_plausible(true, Some(own), self.wall) {
+        if !epoch.is_plausible(true, Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
@@ -171,26 +179,26 @@ impl Swim {
         self.raise_epoch_above(epoch);
         self.own.duplicate = Some(DuplicateProcess {
             boot,
-            started: RelativeStart::of(epoch, own),
+            relative_start: RelativeStart::of(epoch, own_epoch),
             refutation_epoch: self.own.record.epoch,
             refutation_count: 0,
-            silent_until: self.now,
+            backoff_until: self.now,
         });
     }
 
     /// Handles proof that another process has this member's certificate. The policy decides which one stays.
     pub(super) fn handle_id_conflict(&mut self, epoch: Epoch, boot: u32) {
         self.report_id_conflict(self.config.id);
-        let own = self.own.record;
-        let known = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
-        let started =
-            known.map_or_else(|| RelativeStart::of(epoch, own.epoch), |duplicate| duplicate.started);
+        let own_record = self.own.record;
+        let known_duplicate = self.own.duplicate.as_ref().filter(|duplicate| duplicate.boot == boot);
+        let relative_start = known_duplicate
+            .map_or_else(|| RelativeStart::of(epoch, own_record.epoch), |duplicate| duplicate.relative_start);
         let is_fenced = match self.config.id_conflict {
             IdConflictPolicy::KeepNewest => {
-                started == RelativeStart::Later
-                    || (started == RelativeStart::InTheSameSecond && boot > own.boot)
+                relative_start == RelativeStart::Later
+                    || (relative_start == RelativeStart::InTheSameSecond && boot > own_record.boot)
             }
-            IdConflictPolicy::KeepOldest => started == RelativeStart::Earlier,
+            IdConflictPolicy::KeepOldest => relative_start == RelativeStart::Earlier,
             IdConflictPolicy::Report => false,
         };
         if is_fenced {
@@ -206,10 +214,10 @@ impl Swim {
     fn refute_duplicate(&mut self, epoch: Epoch, address: Option<SocketAddr>) {
         let now = self.now;
         let Some(duplicate) = &mut self.own.duplicate else { return };
-        if now < duplicate.silent_until {
+        if now < duplicate.backoff_until {
             return;
         }
-        duplicate.silent_until = now + DUPLICATE_BACKOFF.after_retries(duplicate.refutation_count);
+        duplicate.backoff_until = now + DUPLICATE_BACKOFF.after_retries(duplicate.refutation_count);
         duplicate.refutation_count += 1;
         self.stats.refutations += 1;
         let boot = duplicate.boot;

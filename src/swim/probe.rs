@@ -39,9 +39,9 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const SKIPPED_TARGETS_MAX: usize = 4;
 
 impl Probing {
-    pub(super) fn start(first: Instant) -> Probing {
+    pub(super) fn start(first_probe_at: Instant) -> Probing {
         Probing {
-            next: first,
+            next_probe_at: first_probe_at,
             current: None,
             sequence: 0,
             awareness: 0,
@@ -53,7 +53,7 @@ impl Probing {
 
     pub(super) fn deadline(&self) -> Instant {
         let indirect_at = self.current.as_ref().and_then(|probe| probe.indirect_probe_at);
-        indirect_at.map_or(self.next, |at| at.min(self.next))
+        indirect_at.map_or(self.next_probe_at, |at| at.min(self.next_probe_at))
     }
 
     pub(super) fn awareness(&self) -> u32 {
@@ -79,11 +79,11 @@ impl Probing {
     }
 
     /// Returns the time to wait for an ack: the retransmission timeout of RFC 6298, scaled by the health score.
-    fn timeout(&self, ceiling: Duration) -> Duration {
-        let estimate = self.round_trip.map_or(ceiling, |rtt| {
+    fn timeout(&self, timeout_max: Duration) -> Duration {
+        let estimate = self.round_trip.map_or(timeout_max, |rtt| {
             Duration::from_nanos(rtt.smoothed.saturating_add(rtt.variation.saturating_mul(4)))
         });
-        estimate.clamp(TIMEOUT_MIN.min(ceiling), ceiling).saturating_mul(self.awareness + 1)
+        estimate.clamp(TIMEOUT_MIN.min(timeout_max), timeout_max).saturating_mul(self.awareness + 1)
     }
 
     fn record_round_trip(&mut self, sample: Duration) {
@@ -102,7 +102,7 @@ impl Swim {
         if indirect_at.is_some_and(|at| at <= now) {
             self.probe_indirectly();
         }
-        if self.probing.next <= now {
+        if self.probing.next_probe_at <= now {
             self.begin_period();
         }
         self.roll_call_if_due();
@@ -112,9 +112,9 @@ impl Swim {
         let now = self.now;
         self.conclude_probe();
         let scaled_period = self.period().saturating_mul(self.probing.awareness + 1);
-        self.probing.next = self.probing.next + scaled_period;
-        if self.probing.next <= now {
-            self.probing.next = now + scaled_period;
+        self.probing.next_probe_at = self.probing.next_probe_at + scaled_period;
+        if self.probing.next_probe_at <= now {
+            self.probing.next_probe_at = now + scaled_period;
         }
         self.rate_limit.begin_period();
         self.suspect_unrefuted();
@@ -127,7 +127,7 @@ impl Swim {
     fn begin_probe(&mut self) {
         let Some((id, epoch, to)) = self.choose_target() else { return };
         let sequence = self.probing.next_sequence();
-        let deadline = self.probing.next;
+        let deadline = self.probing.next_probe_at;
         let timeout = self.probing.timeout(self.config.timing.probe_timeout);
         self.probing.current = Some(Probe {
             to,
@@ -138,7 +138,7 @@ impl Swim {
             indirect_probe_at: Some(self.now + timeout),
             deadline,
             helpers: Vec::new(),
-            nacks: 0,
+            nack_count: 0,
         });
         self.stats.probes += 1;
         self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
@@ -230,10 +230,10 @@ impl Swim {
         {
             // Helpers that have sent a nack are moved to the front. So each counts once, and a later ack
             // through it is still accepted.
-            let nacked = to_usize(probe.nacks);
-            if position >= nacked {
-                probe.helpers.swap(position, nacked);
-                probe.nacks += 1;
+            let nack_count = to_usize(probe.nack_count);
+            if position >= nack_count {
+                probe.helpers.swap(position, nack_count);
+                probe.nack_count += 1;
             }
         }
     }
@@ -258,9 +258,9 @@ impl Swim {
         let Some(probe) = self.probing.current.take() else { return };
         self.stats.probes_failed += 1;
         let helper_count = u32::try_from(probe.helpers.len()).unwrap_or(0);
-        let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nacks) };
+        let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nack_count) };
         self.raise_awareness(penalty);
-        if probe.nacks < helper_count {
+        if probe.nack_count < helper_count {
             self.begin_roll_call();
         }
         self.apply_suspect(probe.id, probe.epoch, self.config.id, None);
@@ -271,13 +271,13 @@ impl Swim {
         if self.probing.current.take().is_some() {
             self.stats.probes_voided += 1;
         }
-        self.probing.next = self.now + self.period();
+        self.probing.next_probe_at = self.now + self.period();
     }
 
     /// Raises the health score, because this member seems to be slow.
-    pub(super) fn raise_awareness(&mut self, by: u32) {
+    pub(super) fn raise_awareness(&mut self, penalty: u32) {
         if self.config.caution.awareness {
-            self.set_awareness((self.probing.awareness + by).min(AWARENESS_MAX));
+            self.set_awareness((self.probing.awareness + penalty).min(AWARENESS_MAX));
         }
     }
 

@@ -21,20 +21,20 @@ const COST_PER_PERIOD_MAX: u16 = 4_000;
 
 impl Default for RateLimit {
     fn default() -> RateLimit {
-        RateLimit { spent: [0; PEER_CLASSES], mismatch_reported_at: None }
+        RateLimit { cost_by_class: [0; PEER_CLASSES], mismatch_reported_at: None }
     }
 }
 
 impl RateLimit {
     pub(super) fn begin_period(&mut self) {
-        self.spent.fill(0);
+        self.cost_by_class.fill(0);
     }
 
     /// Counts `cost` datagrams for `peer`. Returns whether they are within the limit.
     pub(super) fn try_spend(&mut self, peer: NodeId, cost: u16) -> bool {
         let class = to_usize(peer.value() & 0xffff) % PEER_CLASSES;
-        self.spent[class] = self.spent[class].saturating_add(cost);
-        self.spent[class] <= COST_PER_PERIOD_MAX
+        self.cost_by_class[class] = self.cost_by_class[class].saturating_add(cost);
+        self.cost_by_class[class] <= COST_PER_PERIOD_MAX
     }
 }
 
@@ -66,8 +66,8 @@ impl Swim {
             return;
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
-        let to = Target { id: Some(from), address: via };
-        self.send(to, Kind::VersionMismatch, versions, 0, FirstItem::Nothing);
+        let sender = Target { id: Some(from), address: via };
+        self.send(sender, Kind::VersionMismatch, versions, 0, FirstItem::Nothing);
     }
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
@@ -82,7 +82,7 @@ impl Swim {
 
     fn accept(&mut self, from: NodeId, via: SocketAddr, datagram: &Datagram<'_>) -> Effect {
         let header = &datagram.header;
-        if header.cluster != self.tag {
+        if header.cluster != self.cluster_tag {
             self.stats.foreign += 1;
             return Effect::Any;
         }
@@ -98,11 +98,11 @@ impl Swim {
             }
             return Effect::Any;
         }
-        let to = Target { id: Some(from), address: via };
+        let sender = Target { id: Some(from), address: via };
         if header.destination.is_some_and(|id| id != self.id()) {
             self.stats.misdirected += 1;
             if header.kind != Kind::WrongNode {
-                self.send(to, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
+                self.send(sender, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
             }
             return Effect::Any;
         }
@@ -110,13 +110,13 @@ impl Swim {
         self.on_datagram_from(from);
         self.roll_call.record_answer(from);
         for update in datagram.updates() {
-            self.apply_update(&update, from, Some(to));
+            self.apply_update(&update, from, Some(sender));
         }
         self.observe_sender(header);
         let changes_nothing =
             datagram.has_no_updates() && header.membership_hash == self.table.hash() && self.is_quiet();
-        let answers_probe = self.answer_datagram(header, datagram.body, to);
-        self.compare_hash(header, to);
+        let answers_probe = self.answer_datagram(header, datagram.body, sender);
+        self.compare_hash(header, sender);
         if changes_nothing && (answers_probe || header.kind == Kind::Ping) {
             Effect::ProbeOnly
         } else {
@@ -148,8 +148,8 @@ impl Swim {
             self.probing.record_sender(header.source, self.now);
             return;
         }
-        let found = self.table.find(header.source).map(|place| self.table.entry(place));
-        match found {
+        let known_entry = self.table.find(header.source).map(|index| self.table.entry(index));
+        match known_entry {
             Some(entry) if entry.epoch == header.source_epoch && entry.state == State::Alive => {
                 self.probing.record_sender(header.source, self.now);
             }
@@ -160,21 +160,23 @@ impl Swim {
     }
 
     /// Answers a datagram according to its kind. Returns whether it was the ack to this member's current probe.
-    fn answer_datagram(&mut self, header: &Header, body: Body, to: Target) -> bool {
+    fn answer_datagram(&mut self, header: &Header, body: Body, sender: Target) -> bool {
         let sequence = header.sequence;
         match (header.kind, body) {
-            (Kind::Ping, _) => self.send(to, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
+            (Kind::Ping, _) => self.send(sender, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
             (Kind::Ack, _) => return self.handle_ack(header.source, sequence),
             (Kind::PingReq, Body::PingReq { target, nack_after_ms }) => {
-                self.relay(to, sequence, target, nack_after_ms);
+                self.relay(sender, sequence, target, nack_after_ms);
             }
             (Kind::ForwardedAck, Body::About { target }) => {
                 self.handle_forwarded_ack(header.source, target, sequence);
             }
             (Kind::Nack, Body::About { target }) => self.handle_nack(header.source, target, sequence),
-            (Kind::HealPing, _) => self.send(to, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord),
-            (Kind::HealAck, _) => self.handle_heal_ack(header, to),
-            (Kind::WrongNode, _) => self.handle_wrong_node(to, sequence),
+            (Kind::HealPing, _) => {
+                self.send(sender, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord)
+            }
+            (Kind::HealAck, _) => self.handle_heal_ack(header, sender),
+            (Kind::WrongNode, _) => self.handle_wrong_node(sender, sequence),
             (Kind::VersionMismatch, _) => _ = self.report_version_mismatch(header.source),
             (Kind::Gossip | Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}
         }

@@ -26,15 +26,15 @@ const NACK_AFTER_PERIODS_MAX: u32 = 8;
 
 impl Relays {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.all.iter().map(|relay| relay.nack_at.unwrap_or(relay.expires_at)).min()
+        self.pending.iter().map(|relay| relay.nack_at.unwrap_or(relay.expires_at)).min()
     }
 
     pub(super) fn clear(&mut self) {
-        self.all.clear();
+        self.pending.clear();
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert!(self.all.len() <= RELAYS_MAX, "{} probes for others", self.all.len());
+        assert!(self.pending.len() <= RELAYS_MAX, "{} probes for others", self.pending.len());
     }
 }
 
@@ -49,9 +49,10 @@ impl Swim {
     ) {
         // The address comes from the local table: no member may make this one send to arbitrary addresses.
         let destination = self.target_of(target);
-        let requester_relays =
-            self.relays.all.iter().filter(|relay| relay.requester.id == requester.id).count();
-        let has_capacity = requester_relays < RELAYS_PER_REQUESTER_MAX && self.relays.all.len() < RELAYS_MAX;
+        let requester_relay_count =
+            self.relays.pending.iter().filter(|relay| relay.requester.id == requester.id).count();
+        let has_capacity =
+            requester_relay_count < RELAYS_PER_REQUESTER_MAX && self.relays.pending.len() < RELAYS_MAX;
         let is_accepted = has_capacity && target != self.config.id;
         let to = match destination {
             Some(to) if is_accepted => to,
@@ -68,28 +69,28 @@ impl Swim {
             }
         };
         let sequence = self.probing.next_sequence();
-        let wait = Duration::from_millis(u64::from(nack_after_ms.max(1)));
-        let nack_at = self.now + wait.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
+        let nack_delay = Duration::from_millis(u64::from(nack_after_ms.max(1)));
+        let nack_at = self.now + nack_delay.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
         let expires_at = nack_at + LINGER;
         let relay =
             Relay { sequence, requester, requester_sequence, target, nack_at: Some(nack_at), expires_at };
-        self.relays.all.push_back(relay);
+        self.relays.pending.push_back(relay);
         self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
 
     /// Forwards an ack to the requester. Returns whether it belonged to a ping for another member.
     pub(super) fn handle_relay_ack(&mut self, source: NodeId, sequence: u32) -> bool {
         let is_match = |relay: &Relay| relay.sequence == sequence && relay.target == source;
-        let Some(position) = self.relays.all.iter().position(is_match) else { return false };
-        let relay = self.relays.all.remove(position).expect("it was just found");
+        let Some(position) = self.relays.pending.iter().position(is_match) else { return false };
+        let relay = self.relays.pending.remove(position).expect("it was just found");
         let body = Body::About { target: relay.target };
         self.send(relay.requester, Kind::ForwardedAck, body, relay.requester_sequence, FirstItem::Nothing);
         true
     }
 
     pub(super) fn relay_if_due(&mut self) {
-        for position in 0..self.relays.all.len() {
-            let relay = &mut self.relays.all[position];
+        for position in 0..self.relays.pending.len() {
+            let relay = &mut self.relays.pending[position];
             if relay.nack_at.is_some_and(|at| at <= self.now) {
                 relay.nack_at = None;
                 let to = relay.requester;
@@ -98,6 +99,6 @@ impl Swim {
                 self.send(to, Kind::Nack, body, sequence, FirstItem::Nothing);
             }
         }
-        self.relays.all.retain(|relay| relay.expires_at > self.now);
+        self.relays.pending.retain(|relay| relay.expires_at > self.now);
     }
 }

@@ -44,16 +44,16 @@ const LAST_WAIT_ROUNDS: u32 = 2;
 
 impl RollCall {
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next
+        self.next_round_at
     }
 
     /// Records that a datagram of a member arrived.
     pub(super) fn record_answer(&mut self, id: NodeId) {
         self.are_datagrams_blocked = false;
         let Some(silence) = self.silent.remove(&id) else { return };
-        self.order.remove(&(silence.due, id));
+        self.by_due_round.remove(&(silence.due_round, id));
         if let Some(pass) = &mut self.pass {
-            pass.answered += 1;
+            pass.answer_count += 1;
         }
     }
 
@@ -64,21 +64,24 @@ impl RollCall {
 
     /// Postpones the next round after a pause of this process, so that waiting answers are read first.
     pub(super) fn postpone(&mut self, until: Instant) {
-        if self.next.is_some() {
-            self.next = Some(until);
+        if self.next_round_at.is_some() {
+            self.next_round_at = Some(until);
         }
     }
 
     /// Returns the number of rounds for which more than `count` members have been silent.
     pub(super) fn rounds_with_more_silent_than(&self, count: usize) -> u32 {
-        let mut since: Vec<u32> = self.silent.values().map(|silence| silence.since).collect();
-        since.sort_unstable();
-        since.get(count).map_or(0, |since| self.round - since)
+        let mut first_rounds: Vec<u32> = self.silent.values().map(|silence| silence.first_round).collect();
+        first_rounds.sort_unstable();
+        first_rounds.get(count).map_or(0, |first_rounds| self.round - first_rounds)
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert_eq!(self.silent.len(), self.order.len(), "each silent member has one next action");
-        assert!(self.next.is_some() || self.silent.is_empty(), "a roll call with silent members has a timer");
+        assert_eq!(self.silent.len(), self.by_due_round.len(), "each silent member has one next action");
+        assert!(
+            self.next_round_at.is_some() || self.silent.is_empty(),
+            "a roll call with silent members has a timer"
+        );
     }
 }
 
@@ -96,29 +99,35 @@ impl Swim {
         while greatest_common_divisor(stride, index_bound) != 1 {
             stride += 1;
         }
-        self.roll_call.pass =
-            Some(Pass { position, stride, index_bound, remaining: index_bound, called: 0, answered: 0 });
-        self.roll_call.next.get_or_insert(self.now);
+        self.roll_call.pass = Some(Pass {
+            position,
+            stride,
+            index_bound,
+            remaining: index_bound,
+            called_count: 0,
+            answer_count: 0,
+        });
+        self.roll_call.next_round_at.get_or_insert(self.now);
         let timeout = self.config.timing.max_suspicion_timeout(self.table.size());
         self.roll_call.timeout = self.roll_call.timeout.max(timeout);
     }
 
     /// Runs one round: pings or suspects the silent members whose turn it is, and calls the next batch.
     pub(super) fn roll_call_if_due(&mut self) {
-        if self.roll_call.next.is_none_or(|next| next > self.now) {
+        if self.roll_call.next_round_at.is_none_or(|next| next > self.now) {
             return;
         }
-        self.roll_call.next = Some(self.now + self.period());
+        self.roll_call.next_round_at = Some(self.now + self.period());
         self.roll_call.round += 1;
         let lowest_id = NodeId::new(1).expect("not zero");
-        let later = self.roll_call.order.split_off(&(self.roll_call.round + 1, lowest_id));
-        let mut finished = core::mem::replace(&mut self.roll_call.order, later);
-        finished.retain(|(_, id)| {
+        let due_later = self.roll_call.by_due_round.split_off(&(self.roll_call.round + 1, lowest_id));
+        let mut due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
+        due_now.retain(|(_, id)| {
             let was_pinged = self.follow_up(*id);
             !was_pinged
         });
         // They are removed last, because a mass suspicion asks how long they have been silent.
-        for (_, id) in finished {
+        for (_, id) in due_now {
             self.roll_call.silent.remove(&id);
         }
         self.ping_batch();
@@ -132,12 +141,12 @@ impl Swim {
 
     fn ping_batch(&mut self) {
         let Some(mut pass) = self.roll_call.pass.take() else { return };
-        if pass.answered >= ANSWERS_NEEDED && pass.answered * 2 >= pass.called {
+        if pass.answer_count >= ANSWERS_NEEDED && pass.answer_count * 2 >= pass.called_count {
             return;
         }
-        let called_max = pass.called + pass.called.clamp(BATCH_MIN, BATCH_MAX);
+        let called_max = pass.called_count + pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
         let remaining_min = pass.remaining.saturating_sub(SCAN_MAX);
-        while pass.called < called_max && pass.remaining > remaining_min {
+        while pass.called_count < called_max && pass.remaining > remaining_min {
             pass.position = (pass.position + pass.stride) % pass.index_bound;
             pass.remaining -= 1;
             let Some(index) = self.table.live_at(pass.position) else { continue };
@@ -146,9 +155,9 @@ impl Swim {
                 let round = self.roll_call.round;
                 self.ping_silent_member(
                     index,
-                    Silence { epoch: entry.epoch, since: round, pings: 0, due: round },
+                    Silence { epoch: entry.epoch, first_round: round, ping_count: 0, due_round: round },
                 );
-                pass.called += 1;
+                pass.called_count += 1;
             }
         }
         self.roll_call.pass = (pass.remaining > 0).then_some(pass);
@@ -156,15 +165,19 @@ impl Swim {
 
     /// Pings a member, and schedules the next action for the case that it does not answer.
     fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
-        silence.pings += 1;
+        silence.ping_count += 1;
         // The pings are spread evenly over the first half of the timeout.
-        let rounds =
+        let rounds_between_pings =
             self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS_MAX - 1));
-        let delay_rounds = if silence.pings < PINGS_MAX { saturating_u32(rounds) } else { LAST_WAIT_ROUNDS };
-        silence.due = self.roll_call.round.saturating_add(delay_rounds.max(1));
+        let delay_rounds = if silence.ping_count < PINGS_MAX {
+            saturating_u32(rounds_between_pings)
+        } else {
+            LAST_WAIT_ROUNDS
+        };
+        silence.due_round = self.roll_call.round.saturating_add(delay_rounds.max(1));
         let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
-        self.roll_call.order.insert((silence.due, id));
+        self.roll_call.by_due_round.insert((silence.due_round, id));
         self.send(self.target_at(index), Kind::HealPing, Body::Empty, 0, FirstItem::Nothing);
     }
 
@@ -176,7 +189,7 @@ impl Swim {
         if !state.is_live() || epoch != silence.epoch {
             return false;
         }
-        if silence.pings < PINGS_MAX {
+        if silence.ping_count < PINGS_MAX {
             self.ping_silent_member(index, silence);
             return true;
         }
@@ -184,7 +197,7 @@ impl Swim {
             return false;
         }
         self.apply_suspect(id, silence.epoch, self.config.id, None);
-        let silent_for = self.period() * (self.roll_call.round - silence.since);
+        let silent_for = self.period() * (self.roll_call.round - silence.first_round);
         self.suspicions.cap_timeout(index, self.now + self.roll_call.timeout.saturating_sub(silent_for));
         false
     }

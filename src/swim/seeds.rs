@@ -93,15 +93,17 @@ impl Seed {
     pub(super) fn store(
         &mut self,
         mut addresses: Vec<SocketAddr>,
-        own: SocketAddr,
+        own_address: SocketAddr,
         table: &Table,
         rng: &mut Stream,
     ) {
-        addresses.retain(|address| !is_same_address(*address, own));
-        let previous = self.contacts.take().unwrap_or_default();
+        addresses.retain(|address| !is_same_address(*address, own_address));
+        let previous_contacts = self.contacts.take().unwrap_or_default();
         let contact = |address| {
-            let known = previous.iter().find(|known| known.address == address && known.is_advertised(table));
-            known.copied().unwrap_or(Contact { address, member: None })
+            let known_contact = previous_contacts
+                .iter()
+                .find(|known_contact| known_contact.address == address && known_contact.is_advertised(table));
+            known_contact.copied().unwrap_or(Contact { address, member: None })
         };
         self.contacts = Some(sample(addresses, ADDRESSES_MAX, rng).into_iter().map(contact).collect());
     }
@@ -122,8 +124,8 @@ impl Seed {
 
     /// Returns some of the addresses at which no live member is known.
     pub(super) fn lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
-        let lost = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
-        sample(lost.map(|contact| contact.address).collect(), CONTACTS_MAX, rng)
+        let lost_contacts = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
+        sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTS_MAX, rng)
     }
 }
 

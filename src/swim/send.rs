@@ -43,8 +43,8 @@ pub(super) enum FirstItem {
 impl Sender {
     pub(super) fn start(now: Instant) -> Sender {
         Sender {
-            next: None,
-            last: Instant::ORIGIN,
+            next_gossip_at: None,
+            last_gossip_at: Instant::ORIGIN,
             settled_since: Some(now),
             backlogged_since: None,
             last_buffer: None,
@@ -54,7 +54,7 @@ impl Sender {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next
+        self.next_gossip_at
     }
 
     /// Checks that the queue is recorded as empty.
@@ -64,10 +64,10 @@ impl Sender {
 
     /// Keeps a buffer for reuse.
     pub(super) fn reuse(&mut self, bytes: Vec<u8>) {
-        if let Some(before) = self.last_buffer.replace(bytes)
+        if let Some(previous_buffer) = self.last_buffer.replace(bytes)
             && self.spare_buffers.len() < SPARE_BUFFERS_MAX
         {
-            self.spare_buffers.push(before);
+            self.spare_buffers.push(previous_buffer);
         }
     }
 }
@@ -120,11 +120,11 @@ impl Swim {
         }
         self.broadcasts
             .offer(&mut chosen, |index| index != MemberIndex::OWN && writer.push(&self.update_of(index)));
-        let limit = self.config.timing.retransmissions(self.table.size());
+        let transmissions_max = self.config.timing.retransmissions(self.table.size());
         let is_transmission = !chosen.is_empty() && self.counts_as_transmission(to, kind);
         for index in chosen.drain(..) {
             if is_transmission {
-                self.broadcasts.count_transmission(index, limit);
+                self.broadcasts.count_transmission(index, transmissions_max);
             }
         }
         self.sender.chosen = chosen;
@@ -135,21 +135,21 @@ impl Swim {
     /// That requires a live receiver that this member chose itself. Otherwise a member that sends many pings
     /// would use up the transmissions that are meant for all members.
     fn counts_as_transmission(&self, to: Option<NodeId>, kind: Kind) -> bool {
-        let is_chosen = matches!(kind, Kind::Ping | Kind::PingReq | Kind::Gossip);
+        let is_unsolicited = matches!(kind, Kind::Ping | Kind::PingReq | Kind::Gossip);
         let index = to.and_then(|id| self.table.find(id));
-        is_chosen && index.is_some_and(|index| self.table.entry(index).state.is_live())
+        is_unsolicited && index.is_some_and(|index| self.table.entry(index).state.is_live())
     }
 
     fn header(&self, destination: Option<NodeId>, kind: Kind, sequence: u32) -> Header {
-        let own = self.own.record();
+        let own_record = self.own.record();
         Header {
-            cluster: self.tag,
+            cluster: self.cluster_tag,
             kind,
             is_settled: self.is_settled(),
             is_overwhelmed: self.is_overwhelmed(),
-            source: own.id,
-            source_epoch: own.epoch,
-            source_boot: own.boot,
+            source: own_record.id,
+            source_epoch: own_record.epoch,
+            source_boot: own_record.boot,
             destination,
             sequence,
             membership_hash: self.table.hash(),
@@ -226,25 +226,25 @@ impl Swim {
         } else if self.sender.settled_since.is_none() {
             self.sender.settled_since = Some(self.now);
         }
-        if has_work && self.sender.next.is_none() {
+        if has_work && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
-            let since_last = self.now.saturating_since(self.sender.last);
-            let wait = if since_last < interval {
+            let since_last = self.now.saturating_since(self.sender.last_gossip_at);
+            let delay = if since_last < interval {
                 interval - since_last
             } else {
                 random_delay(&mut self.rngs.gossip, interval)
             };
-            self.sender.next = Some(self.now + wait.max(Duration::from_nanos(1)));
+            self.sender.next_gossip_at = Some(self.now + delay.max(Duration::from_nanos(1)));
         }
     }
 
     /// Sends queued updates to a few members when the gossip timer is due.
     pub(super) fn gossip_if_due(&mut self) {
-        if self.sender.next.is_none_or(|next| next > self.now) {
+        if self.sender.next_gossip_at.is_none_or(|next| next > self.now) {
             return;
         }
-        self.sender.next = None;
-        self.sender.last = self.now;
+        self.sender.next_gossip_at = None;
+        self.sender.last_gossip_at = self.now;
         self.notify_accused();
         let extra_fanout = (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
         let fanout = self.config.timing.gossip_fanout;
@@ -263,37 +263,38 @@ impl Swim {
     /// Returns a random live member. With `may_be_dead`, it can also be one that died recently and may in fact
     /// be alive.
     fn random_gossip_target(&mut self, may_be_dead: bool) -> Option<Target> {
-        let recently_dead = self.tombstones.recently_dead(self.now, self.config.timing.recently_dead);
-        let recently_dead = if may_be_dead { recently_dead } else { 0 };
-        let total = self.table.live().len() + recently_dead;
-        if total == 0 {
+        let recently_dead_count =
+            self.tombstones.recently_dead_count(self.now, self.config.timing.recently_dead);
+        let recently_dead_count = if may_be_dead { recently_dead_count } else { 0 };
+        let candidate_count = self.table.live().len() + recently_dead_count;
+        if candidate_count == 0 {
             return None;
         }
-        let bound = to_u64(total);
-        let chosen = to_usize(self.rngs.gossip.below(bound));
-        match self.table.live().get(chosen) {
+        let bound = to_u64(candidate_count);
+        let position = to_usize(self.rngs.gossip.below(bound));
+        match self.table.live().get(position) {
             Some(index) => Some(self.target_at(*index)),
-            None => self.target_of(self.tombstones.recent(chosen - self.table.live().len())?),
+            None => self.target_of(self.tombstones.nth_recently_dead(position - self.table.live().len())?),
         }
     }
 
     /// Returns up to `count` random members that are alive. They are distinct, from different zones if
-    /// possible, and do not include `except`.
-    pub(super) fn random_helpers(&mut self, count: usize, except: NodeId) -> Vec<MemberIndex> {
+    /// possible, and do not include `target`.
+    pub(super) fn random_helpers(&mut self, count: usize, target: NodeId) -> Vec<MemberIndex> {
         let mut candidates: Vec<MemberIndex> = Vec::with_capacity(count * 2);
         // A draw can yield a suspect or a duplicate, so there are about two for each candidate, and some to spare.
         let draws_max = count * 4 + 8;
         for _ in 0..draws_max {
             let Some(index) = self.table.random_live(&mut self.rngs.probe) else { break };
             let entry = self.table.entry(index);
-            if entry.state == State::Alive && entry.id() != except && !candidates.contains(&index) {
+            if entry.state == State::Alive && entry.id() != target && !candidates.contains(&index) {
                 candidates.push(index);
                 if candidates.len() == count * 2 {
                     break;
                 }
             }
         }
-        let target_zone = self.table.find(except).map(|index| self.table.zone(index));
+        let target_zone = self.table.find(target).map(|index| self.table.zone(index));
         spread_over_zones(&self.table, candidates, count, target_zone)
     }
 }
@@ -306,19 +307,19 @@ fn spread_over_zones(
     count: usize,
     target_zone: Option<u16>,
 ) -> Vec<MemberIndex> {
-    let mut seen: Vec<u16> = target_zone.into_iter().collect();
+    let mut seen_zones: Vec<u16> = target_zone.into_iter().collect();
     let mut chosen = Vec::new();
-    let mut rest = Vec::new();
+    let mut in_repeated_zones = Vec::new();
     for index in candidates {
         let zone = table.zone(index);
-        if seen.contains(&zone) {
-            rest.push(index);
+        if seen_zones.contains(&zone) {
+            in_repeated_zones.push(index);
         } else {
-            seen.push(zone);
+            seen_zones.push(zone);
             chosen.push(index);
         }
     }
-    chosen.extend(rest);
+    chosen.extend(in_repeated_zones);
     chosen.truncate(count);
     chosen
 }

@@ -22,7 +22,7 @@ use crate::base::time::Instant;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LocalMember {
     pub(super) record: Record,
-    pub(super) stale_answered_at: Option<Instant>,
+    pub(super) stale_accusation_answered_at: Option<Instant>,
     pub(super) conflict_reported_at: Option<Instant>,
     pub(super) duplicate: Option<DuplicateProcess>,
 }
@@ -31,11 +31,11 @@ pub(super) struct LocalMember {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct DuplicateProcess {
     pub(super) boot: u32,
-    pub(super) started: RelativeStart,
+    pub(super) relative_start: RelativeStart,
     /// This member's epoch after it exceeded that of the other process.
     pub(super) refutation_epoch: Epoch,
     pub(super) refutation_count: u32,
-    pub(super) silent_until: Instant,
+    pub(super) backoff_until: Instant,
 }
 
 /// Start time of another process with this ID, relative to this one. Derived from its first claim with a higher
@@ -61,7 +61,7 @@ pub(super) const RECENT_SENDERS_MAX: usize = 16;
 #[repr(C)]
 pub(super) struct Probing {
     /// Start of the next probe.
-    pub(super) next: Instant,
+    pub(super) next_probe_at: Instant,
     pub(super) current: Option<Probe>,
     pub(super) sequence: u32,
     pub(super) awareness: u32,
@@ -90,7 +90,7 @@ pub(super) struct Probe {
     pub(super) indirect_probe_at: Option<Instant>,
     pub(super) deadline: Instant,
     pub(super) helpers: Vec<NodeId>,
-    pub(super) nacks: u32,
+    pub(super) nack_count: u32,
 }
 
 /// Round-trip time in nanoseconds, estimated with Jacobson's algorithm as in TCP (RFC 6298).
@@ -103,7 +103,7 @@ pub(super) struct RoundTrip {
 /// Pings in progress for other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Relays {
-    pub(super) all: VecDeque<Relay>,
+    pub(super) pending: VecDeque<Relay>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -123,8 +123,8 @@ pub(super) const ACCUSERS_MAX: usize = 1 + CONFIRMATIONS_MAX;
 /// Range of a suspicion timeout.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct TimeoutRange {
-    pub(super) shortest_ms: u32,
-    pub(super) longest_ms: u32,
+    pub(super) min_ms: u32,
+    pub(super) max_ms: u32,
     /// k: number of confirmations that reduce the timeout to the shortest. With 0, it is the shortest from the
     /// start.
     pub(super) confirmations: u8,
@@ -160,7 +160,7 @@ pub(super) struct Suspicion {
     /// The suspect has been notified that its time is almost up.
     pub(super) is_notified: bool,
     /// Earliest timeout after another member reported the suspect dead, or after another suspect answered.
-    pub(super) grace_until: Option<NonZeroU32>,
+    pub(super) grace_until_ms: Option<NonZeroU32>,
     /// Earliest timeout due to a mass suspicion. Confirmations cannot shorten it.
     pub(super) held_until: Option<NonZeroU32>,
 }
@@ -170,7 +170,7 @@ pub(super) struct Suspicion {
 /// During a mass suspicion, each update needs a lookup, so a lookup takes two memory accesses and no search.
 /// When the last suspicion ends, only the index is kept, so that the next one needs no new index.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Slab {
+pub(super) struct SuspicionSlab {
     /// Index in `entries` of the suspicion of each table position. An index beyond the end of `entries` means that
     /// there is none.
     pub(super) slots: Vec<u32>,
@@ -180,10 +180,10 @@ pub(super) struct Slab {
 /// All suspicions that one member has about others.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Suspicions {
-    pub(super) all: Slab,
-    pub(super) order: BTreeSet<(Instant, MemberIndex)>,
+    pub(super) by_member: SuspicionSlab,
+    pub(super) by_due_time: BTreeSet<(Instant, MemberIndex)>,
     /// Number of suspects in each failure domain.
-    pub(super) zones: SortedMap<u16, usize>,
+    pub(super) count_by_zone: SortedMap<u16, usize>,
     /// Time before the timeout at which the suspect is notified.
     pub(super) notice_period: Duration,
 }
@@ -194,7 +194,7 @@ pub(super) struct MassSuspicion {
     /// End of the mass suspicion; `None` if there is none. No silent suspect is declared dead before it.
     pub(super) until: Option<Instant>,
     /// Number of suspects when it began.
-    pub(super) size: usize,
+    pub(super) initial_suspect_count: usize,
     /// A suspect answered shortly before the end, and the end was postponed.
     pub(super) is_extended: bool,
 }
@@ -203,7 +203,7 @@ pub(super) struct MassSuspicion {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct RollCall {
     /// Start of the next round; `None` if there is no roll call.
-    pub(super) next: Option<Instant>,
+    pub(super) next_round_at: Option<Instant>,
     pub(super) round: u32,
     /// Maximum suspicion timeout when the roll call began.
     pub(super) timeout: Duration,
@@ -213,7 +213,7 @@ pub(super) struct RollCall {
     /// Members that were called and have not answered.
     pub(super) silent: SortedMap<NodeId, Silence>,
     /// The same members, ordered by the round of their next ping or their suspicion.
-    pub(super) order: BTreeSet<(u32, NodeId)>,
+    pub(super) by_due_round: BTreeSet<(u32, NodeId)>,
 }
 
 /// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
@@ -225,8 +225,8 @@ pub(super) struct Pass {
     pub(super) index_bound: usize,
     /// Number of entries that are still to be read.
     pub(super) remaining: usize,
-    pub(super) called: usize,
-    pub(super) answered: usize,
+    pub(super) called_count: usize,
+    pub(super) answer_count: usize,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -234,18 +234,18 @@ pub(super) struct Silence {
     /// Epoch of the member at the first ping. A higher one shows that it was alive later.
     pub(super) epoch: Epoch,
     /// Round of the first ping.
-    pub(super) since: u32,
-    pub(super) pings: u32,
+    pub(super) first_round: u32,
+    pub(super) ping_count: u32,
     /// Round of the next action.
-    pub(super) due: u32,
+    pub(super) due_round: u32,
 }
 
 /// Members that are dead or have left, in order to remove them from the table later. Recently dead members
 /// still receive updates for a while.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Tombstones {
-    pub(super) all: VecDeque<Tombstone>,
-    pub(super) recent: VecDeque<RecentDeath>,
+    pub(super) by_expiry: VecDeque<Tombstone>,
+    pub(super) recent_deaths: VecDeque<RecentDeath>,
 }
 
 /// A member that is removed from the table at `expires_at`, unless it has a new epoch by then.
@@ -265,8 +265,8 @@ pub(super) struct RecentDeath {
 /// Timer for sending updates, and the buffers for datagrams.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Sender {
-    pub(super) next: Option<Instant>,
-    pub(super) last: Instant,
+    pub(super) next_gossip_at: Option<Instant>,
+    pub(super) last_gossip_at: Instant,
     /// Time since which no updates are queued.
     pub(super) settled_since: Option<Instant>,
     /// Time since which the queue is longer than a few datagrams.
@@ -283,7 +283,7 @@ pub(super) const PEER_CLASSES: usize = 32;
 /// Rate limit for datagrams and requests from peers, counted per period.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct RateLimit {
-    pub(super) spent: [u16; PEER_CLASSES],
+    pub(super) cost_by_class: [u16; PEER_CLASSES],
     pub(super) mismatch_reported_at: Option<Instant>,
 }
 
@@ -299,7 +299,7 @@ pub(super) enum Effect {
 /// Requests of this member that wait for an answer.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Calls {
-    pub(super) next: u64,
+    pub(super) next_id: u64,
     pub(super) open: SortedMap<CallId, Call>,
 }
 
@@ -339,7 +339,7 @@ pub(super) struct Fetch {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Syncing {
     /// Time of the next periodic comparison.
-    pub(super) next: Instant,
+    pub(super) next_sync_at: Instant,
     /// Earliest start of the next comparison.
     pub(super) not_before: Instant,
     pub(super) in_progress: Vec<Target>,
@@ -371,9 +371,9 @@ pub(super) struct Notice {
 /// Known metadata of the other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct MetadataCache {
-    pub(super) all: SortedMap<NodeId, CachedMetadata>,
+    pub(super) by_member: SortedMap<NodeId, CachedMetadata>,
     /// Members whose metadata is to be fetched. Each is in the table.
-    pub(super) wanted: BTreeSet<NodeId>,
+    pub(super) to_fetch: BTreeSet<NodeId>,
     /// Member that was asked last. The search continues after it, so that one that does not answer delays no
     /// other.
     pub(super) last_requested: Option<NodeId>,
@@ -400,17 +400,17 @@ pub(super) struct Joining {
 /// Timer for the attempts to reach dead members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Healing {
-    pub(super) next: Option<Instant>,
+    pub(super) next_attempt_at: Option<Instant>,
 }
 
 /// State of a member that is leaving.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LeaveState {
-    pub(super) next: Instant,
-    pub(super) rounds: u32,
+    pub(super) next_round_at: Instant,
+    pub(super) round_count: u32,
     /// Sequence numbers of the pings that carried the announcement.
-    pub(super) sequences: Vec<u32>,
-    pub(super) acks: usize,
+    pub(super) unacked_sequences: Vec<u32>,
+    pub(super) ack_count: usize,
     /// Number of remaining rounds, once there are enough acks or the maximum number of rounds is reached.
     pub(super) final_rounds_left: Option<u32>,
 }

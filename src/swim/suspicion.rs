@@ -30,7 +30,7 @@ use super::Swim;
 use super::config::{CONFIRMATIONS_MAX, scale};
 use super::logarithm::{ONE, ln};
 use super::member::State;
-use super::state::{ACCUSERS_MAX, Cause, Slab, Suspicion, Suspicions, TimeoutRange};
+use super::state::{ACCUSERS_MAX, Cause, Suspicion, SuspicionSlab, Suspicions, TimeoutRange};
 use super::table::MemberIndex;
 use crate::base::id::NodeId;
 use crate::base::primitives::saturating_u32;
@@ -38,22 +38,22 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 
 impl TimeoutRange {
-    /// Creates a range from `shortest` to `longest`. Up to `confirmations` accusers after the first shorten the
+    /// Creates a range from `timeout_min` to `timeout_max`. Up to `confirmations` accusers after the first shorten the
     /// timeout.
-    pub(super) fn new(shortest: Duration, longest: Duration, confirmations: usize) -> TimeoutRange {
+    pub(super) fn new(timeout_min: Duration, timeout_max: Duration, confirmations: usize) -> TimeoutRange {
         let millis = |time: Duration| saturating_u32(time.as_millis());
         let confirmations = u8::try_from(confirmations.min(CONFIRMATIONS_MAX)).expect("it is small");
-        TimeoutRange { shortest_ms: millis(shortest), longest_ms: millis(longest), confirmations }
+        TimeoutRange { min_ms: millis(timeout_min), max_ms: millis(timeout_max), confirmations }
     }
 
     fn timeout(&self, confirmations: usize) -> Duration {
-        let shortest = Duration::from_millis(self.shortest_ms.into());
-        let longest = Duration::from_millis(self.longest_ms.into());
+        let timeout_min = Duration::from_millis(self.min_ms.into());
+        let timeout_max = Duration::from_millis(self.max_ms.into());
         if self.confirmations == 0 {
-            return shortest;
+            return timeout_min;
         }
         let share = (ln(confirmations + 1) * ONE / ln(usize::from(self.confirmations) + 1)).min(ONE);
-        longest - scale(longest - shortest, share)
+        timeout_max - scale(timeout_max - timeout_min, share)
     }
 }
 
@@ -68,9 +68,9 @@ fn millis_until(started_at: Instant, until: Instant) -> NonZeroU32 {
 
 impl Suspicion {
     /// Checks that another accuser shortens the timeout.
-    fn is_new_confirmation(&self, accuser: u16) -> bool {
-        let is_enough = self.confirmations() >= usize::from(self.timeout_range.confirmations);
-        !is_enough && !self.accusers.contains(&accuser)
+    fn is_new_confirmation(&self, accuser_hash: u16) -> bool {
+        let has_enough = self.confirmations() >= usize::from(self.timeout_range.confirmations);
+        !has_enough && !self.accusers.contains(&accuser_hash)
     }
 
     fn confirmations(&self) -> usize {
@@ -78,12 +78,12 @@ impl Suspicion {
     }
 
     fn deadline(&self) -> Instant {
-        let by_confirmations = self.started_at + self.timeout_range.timeout(self.confirmations());
-        let extensions = [self.grace_until, self.held_until];
+        let base_deadline = self.started_at + self.timeout_range.timeout(self.confirmations());
+        let extensions = [self.grace_until_ms, self.held_until];
         let extensions = extensions.into_iter().flatten();
         extensions
             .map(|millis| self.started_at + Duration::from_millis(millis.get().into()))
-            .fold(by_confirmations, Instant::max)
+            .fold(base_deadline, Instant::max)
     }
 
     /// Returns the time of the next action: the notice to the suspect, `notice_period` before the timeout, or the
@@ -96,7 +96,7 @@ impl Suspicion {
 
 /// Action that is due for a suspect.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Due {
+pub(super) enum DueAction {
     /// Notify the suspect that its time is almost up.
     Notify(MemberIndex),
     /// The suspicion has timed out.
@@ -122,7 +122,7 @@ fn hash_of(accuser: NodeId) -> u16 {
     u16::try_from(mixed).expect("the upper quarter fits").max(1)
 }
 
-impl Slab {
+impl SuspicionSlab {
     const NO_SLOT: u32 = u32::MAX;
 
     fn slot(&self, index: MemberIndex) -> Option<usize> {
@@ -160,10 +160,10 @@ impl Slab {
 
     fn remove(&mut self, index: MemberIndex) -> Option<Suspicion> {
         let slot = self.slot(index)?;
-        let freed = core::mem::replace(&mut self.slots[index.as_usize()], Self::NO_SLOT);
+        let freed_slot = core::mem::replace(&mut self.slots[index.as_usize()], Self::NO_SLOT);
         let (_, suspicion) = self.entries.swap_remove(slot);
-        if let Some((moved, _)) = self.entries.get(slot) {
-            self.slots[moved.as_usize()] = freed;
+        if let Some((moved_index, _)) = self.entries.get(slot) {
+            self.slots[moved_index.as_usize()] = freed_slot;
         } else if self.entries.is_empty() {
             self.entries = Vec::new();
         }
@@ -184,7 +184,12 @@ pub(super) struct Accusation {
 
 impl Suspicions {
     pub(super) fn new(notice_period: Duration) -> Suspicions {
-        Suspicions { all: Slab::default(), order: BTreeSet::new(), zones: SortedMap::new(), notice_period }
+        Suspicions {
+            by_member: SuspicionSlab::default(),
+            by_due_time: BTreeSet::new(),
+            count_by_zone: SortedMap::new(),
+            notice_period,
+        }
     }
 
     /// Starts a suspicion, or restarts it.
@@ -201,31 +206,31 @@ impl Suspicions {
             cause,
             zone,
             is_notified: false,
-            grace_until: None,
+            grace_until_ms: None,
             held_until: held_until.map(|until| millis_until(now, until)),
         };
-        self.order.insert((suspicion.due(self.notice_period), index));
-        self.all.insert(index, suspicion);
-        *self.zones.entry(zone).or_default() += 1;
+        self.by_due_time.insert((suspicion.due(self.notice_period), index));
+        self.by_member.insert(index, suspicion);
+        *self.count_by_zone.entry(zone).or_default() += 1;
     }
 
     /// Changes a suspicion, and updates its position in the timer order.
     fn change<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
-        let suspicion = self.all.get_mut(index)?;
-        self.order.remove(&(suspicion.due(self.notice_period), index));
-        let changed = change(suspicion);
-        self.order.insert((suspicion.due(self.notice_period), index));
-        Some(changed)
+        let suspicion = self.by_member.get_mut(index)?;
+        self.by_due_time.remove(&(suspicion.due(self.notice_period), index));
+        let result = change(suspicion);
+        self.by_due_time.insert((suspicion.due(self.notice_period), index));
+        Some(result)
     }
 
     /// Changes all suspicions, and rebuilds the timer order.
     fn change_all(&mut self, change: impl Fn(&mut Suspicion)) {
         let notice_period = self.notice_period;
-        for (_, suspicion) in &mut self.all.entries {
+        for (_, suspicion) in &mut self.by_member.entries {
             change(suspicion);
         }
-        self.order = self
-            .all
+        self.by_due_time = self
+            .by_member
             .entries
             .iter()
             .map(|(index, suspicion)| (suspicion.due(notice_period), *index))
@@ -234,15 +239,16 @@ impl Suspicions {
 
     /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
     pub(super) fn confirm(&mut self, index: MemberIndex, by: NodeId) -> bool {
-        let accuser = hash_of(by);
+        let accuser_hash = hash_of(by);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
         // lookup.
-        let is_new = self.all.get(index).is_some_and(|suspicion| suspicion.is_new_confirmation(accuser));
+        let is_new =
+            self.by_member.get(index).is_some_and(|suspicion| suspicion.is_new_confirmation(accuser_hash));
         if is_new {
             self.change(index, |suspicion| {
                 suspicion.latest_accuser = by;
-                let free = suspicion.accusers.iter_mut().find(|accuser| **accuser == 0);
-                *free.expect("each confirmation that counts has a slot") = accuser;
+                let free_slot = suspicion.accusers.iter_mut().find(|accuser_hash| **accuser_hash == 0);
+                *free_slot.expect("each confirmation that counts has a slot") = accuser_hash;
             });
         }
         is_new
@@ -251,15 +257,15 @@ impl Suspicions {
     /// Shortens a suspicion after another member reported the suspect dead.
     ///
     /// The timeout becomes the shortest one, but the first such report leaves the suspect the time that it has
-    /// until `grace_until`. It never extends a suspicion: after a crash, the suspicions of all members time out
+    /// until `grace_until_ms`. It never extends a suspicion: after a crash, the suspicions of all members time out
     /// one shortly after the other, and the first reports would delay all others. Returns whether this was the
     /// first report.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
         let is_first = self.change(index, |suspicion| {
-            let is_first = suspicion.grace_until.is_none();
+            let is_first = suspicion.grace_until_ms.is_none();
             let grace_ms = millis_until(suspicion.started_at, grace_until.min(suspicion.deadline()));
-            suspicion.grace_until.get_or_insert(grace_ms);
-            suspicion.timeout_range.longest_ms = suspicion.timeout_range.shortest_ms;
+            suspicion.grace_until_ms.get_or_insert(grace_ms);
+            suspicion.timeout_range.max_ms = suspicion.timeout_range.min_ms;
             is_first
         });
         is_first == Some(true)
@@ -269,51 +275,51 @@ impl Suspicions {
     pub(super) fn cap_timeout(&mut self, index: MemberIndex, until: Instant) {
         self.change(index, |suspicion| {
             let range = &mut suspicion.timeout_range;
-            let limit_ms = millis_until(suspicion.started_at, until).get().max(range.shortest_ms);
-            range.longest_ms = range.longest_ms.min(limit_ms);
+            let limit_ms = millis_until(suspicion.started_at, until).get().max(range.min_ms);
+            range.max_ms = range.max_ms.min(limit_ms);
         });
     }
 
     /// Ends a suspicion, because the suspect refuted it or is dead.
     pub(super) fn end(&mut self, index: MemberIndex) {
-        let Some(suspicion) = self.all.remove(index) else { return };
-        self.order.remove(&(suspicion.due(self.notice_period), index));
-        let count = self.zones.get_mut(&suspicion.zone).expect("it was counted");
+        let Some(suspicion) = self.by_member.remove(index) else { return };
+        self.by_due_time.remove(&(suspicion.due(self.notice_period), index));
+        let count = self.count_by_zone.get_mut(&suspicion.zone).expect("it was counted");
         *count -= 1;
         if *count == 0 {
-            self.zones.remove(&suspicion.zone);
+            self.count_by_zone.remove(&suspicion.zone);
         }
     }
 
     /// Returns the number of suspects in a failure domain.
-    pub(super) fn in_zone(&self, zone: u16) -> usize {
-        self.zones.get(&zone).copied().unwrap_or(0)
+    pub(super) fn count_in_zone(&self, zone: u16) -> usize {
+        self.count_by_zone.get(&zone).copied().unwrap_or(0)
     }
 
     /// Returns the latest accuser of a suspect.
     pub(super) fn accuser(&self, index: MemberIndex) -> Option<Accuser> {
-        let suspicion = self.all.get(index)?;
+        let suspicion = self.by_member.get(index)?;
         Some(Accuser { id: suspicion.latest_accuser, reported_left: suspicion.cause == Cause::ReportedLeft })
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.order.first().map(|(due, _)| *due)
+        self.by_due_time.first().map(|(due, _)| *due)
     }
 
     /// Returns the next action that is due. A suspicion that has timed out is removed.
-    pub(super) fn next_due(&mut self, now: Instant) -> Option<Due> {
-        let (due, index) = *self.order.first()?;
+    pub(super) fn next_due(&mut self, now: Instant) -> Option<DueAction> {
+        let (due, index) = *self.by_due_time.first()?;
         if due > now {
             return None;
         }
-        let suspicion = self.all.get(index)?;
+        let suspicion = self.by_member.get(index)?;
         if !suspicion.is_notified {
             self.change(index, |suspicion| suspicion.is_notified = true);
-            return Some(Due::Notify(index));
+            return Some(DueAction::Notify(index));
         }
         let reported_left = suspicion.cause == Cause::ReportedLeft;
         self.end(index);
-        Some(Due::TimedOut { index, reported_left })
+        Some(DueAction::TimedOut { index, reported_left })
     }
 
     /// Extends all suspicions after a pause of this process, in which refutations may have been missed.
@@ -336,12 +342,12 @@ impl Suspicions {
     fn grant_grace_period(&mut self, until: Instant) {
         self.change_all(|suspicion| {
             let grace_ms = millis_until(suspicion.started_at, until);
-            suspicion.grace_until.get_or_insert(grace_ms);
+            suspicion.grace_until_ms.get_or_insert(grace_ms);
         });
     }
 
     pub(super) fn len(&self) -> usize {
-        self.all.entries.len()
+        self.by_member.entries.len()
     }
 }
 
@@ -377,8 +383,8 @@ mod tests {
     use super::*;
 
     fn timeout_range(n: usize) -> TimeoutRange {
-        let shortest = Timing::LAN.min_suspicion_timeout(n);
-        TimeoutRange::new(shortest, shortest * Timing::LAN.suspicion_beta, Timing::LAN.confirmations(n))
+        let timeout_min = Timing::LAN.min_suspicion_timeout(n);
+        TimeoutRange::new(timeout_min, timeout_min * Timing::LAN.suspicion_beta, Timing::LAN.confirmations(n))
     }
 
     #[test]
@@ -419,12 +425,12 @@ mod tests {
         assert!(!suspicions.confirm(index, node(4)), "k are enough");
         assert_eq!(suspicions.deadline(), Some(at(7)));
         assert_eq!(suspicions.next_due(at(6)), None);
-        assert_eq!(suspicions.next_due(at(7)), Some(Due::Notify(index)));
+        assert_eq!(suspicions.next_due(at(7)), Some(DueAction::Notify(index)));
         assert_eq!(suspicions.next_due(at(7)), None);
         suspicions.extend(Duration::from_secs(30));
         assert_eq!(suspicions.next_due(at(37)), None);
-        assert_eq!(suspicions.next_due(at(38)), Some(Due::TimedOut { index, reported_left: false }));
-        assert_eq!((suspicions.len(), suspicions.in_zone(0)), (0, 0));
+        assert_eq!(suspicions.next_due(at(38)), Some(DueAction::TimedOut { index, reported_left: false }));
+        assert_eq!((suspicions.len(), suspicions.count_in_zone(0)), (0, 0));
     }
 
     #[test]
@@ -434,10 +440,10 @@ mod tests {
         suspicions.hold(at(50));
         assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
         assert!(suspicions.shorten_on_dead_claim(index, at(9)));
-        assert_eq!(suspicions.next_due(at(49)), Some(Due::Notify(index)));
+        assert_eq!(suspicions.next_due(at(49)), Some(DueAction::Notify(index)));
         assert_eq!(suspicions.deadline(), Some(at(50)));
         suspicions.hold(at(60));
-        assert_eq!(suspicions.next_due(at(59)), Some(Due::Notify(index)), "it is told again");
+        assert_eq!(suspicions.next_due(at(59)), Some(DueAction::Notify(index)), "it is told again");
     }
 
     #[test]
@@ -453,7 +459,7 @@ mod tests {
                 !suspicions.shorten_on_dead_claim(index, at(grace + 9)),
                 "only the first report leaves time"
             );
-            assert_eq!(suspicions.next_due(at(expected - 1)), Some(Due::Notify(index)));
+            assert_eq!(suspicions.next_due(at(expected - 1)), Some(DueAction::Notify(index)));
             assert_eq!(suspicions.deadline(), Some(at(expected)), "{confirmations} confirmations");
         }
     }
@@ -480,18 +486,21 @@ mod tests {
             suspicions.end(index(number));
             assert_eq!(suspicions.accuser(index(number)), None);
         }
-        assert_eq!((suspicions.len(), suspicions.in_zone(0), suspicions.deadline()), (0, 0, None));
-        assert_eq!((suspicions.all.slots.capacity(), suspicions.all.entries.capacity()), (100, 0));
+        assert_eq!((suspicions.len(), suspicions.count_in_zone(0), suspicions.deadline()), (0, 0, None));
+        assert_eq!(
+            (suspicions.by_member.slots.capacity(), suspicions.by_member.entries.capacity()),
+            (100, 0)
+        );
     }
 
     #[test]
     fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
         suspicions.hold(at(50));
-        assert_eq!(suspicions.next_due(at(47)), Some(Due::Notify(MemberIndex::OWN)));
+        assert_eq!(suspicions.next_due(at(47)), Some(DueAction::Notify(MemberIndex::OWN)));
         assert_eq!(
             suspicions.next_due(at(48)),
-            Some(Due::TimedOut { index: MemberIndex::OWN, reported_left: true })
+            Some(DueAction::TimedOut { index: MemberIndex::OWN, reported_left: true })
         );
     }
 }

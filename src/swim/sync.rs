@@ -44,9 +44,9 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum number of entries in one answer. The rest is compared next time.
-const KNOWN_MAX: usize = 20_000;
-/// Maximum number of entries that are read from one message. An answer exceeds [`KNOWN_MAX`] by up to one bucket.
-const RECEIVED_ENTRIES_MAX: usize = KNOWN_MAX * 2;
+const ENTRIES_MAX: usize = 20_000;
+/// Maximum number of entries that are read from one message. An answer exceeds [`ENTRIES_MAX`] by up to one bucket.
+const RECEIVED_ENTRIES_MAX: usize = ENTRIES_MAX * 2;
 
 /// Maximum number of records from a table that are passed on by gossip. If there are more, none is.
 const GOSSIPED_RECORDS_MAX: usize = 64;
@@ -71,7 +71,7 @@ const MATCHES_FOR_CONVERGENCE: u32 = 3;
 impl Syncing {
     pub(super) fn start(now: Instant, interval: Duration) -> Syncing {
         Syncing {
-            next: now + interval,
+            next_sync_at: now + interval,
             not_before: now,
             in_progress: Vec::new(),
             failed: VecDeque::new(),
@@ -145,10 +145,10 @@ impl Swim {
 
     /// Compares tables with a random member at intervals, if recent datagrams had a different hash.
     pub(super) fn sync_if_due(&mut self) {
-        if self.syncing.next > self.now {
+        if self.syncing.next_sync_at > self.now {
             return;
         }
-        self.syncing.next = self.now + self.config.timing.scaled_sync_interval(self.table.size());
+        self.syncing.next_sync_at = self.now + self.config.timing.scaled_sync_interval(self.table.size());
         if self.syncing.has_disagreed
             && let Some(index) = self.table.random_live(&mut self.rngs.heal)
         {
@@ -197,46 +197,46 @@ impl Swim {
         self.syncing.failed.push_back(FailedSync { backoff_until, peer });
     }
 
-    /// Returns the entries in all buckets whose hashes differ from `remote`.
-    pub(super) fn answer_digest(&mut self, remote: &[u64]) -> Answer {
+    /// Returns the entries in all buckets whose hashes differ from `remote_hashes`.
+    pub(super) fn answer_digest(&mut self, remote_hashes: &[u64]) -> Answer {
         let mut buckets = Vec::new();
-        let mut known = Vec::new();
-        if remote.len() == BUCKETS {
+        let mut entries = Vec::new();
+        if remote_hashes.len() == BUCKETS {
             // The first bucket is random, so that entries that do not fit are compared another time.
-            let first = to_usize(self.rngs.heal.below(to_u64(BUCKETS)));
-            let local = self.table.buckets();
-            for bucket in (0..BUCKETS).map(|step| (first + step) % BUCKETS) {
-                if remote[bucket] == local[bucket] {
+            let first_bucket = to_usize(self.rngs.heal.below(to_u64(BUCKETS)));
+            let local_hashes = self.table.buckets();
+            for bucket in (0..BUCKETS).map(|step| (first_bucket + step) % BUCKETS) {
+                if remote_hashes[bucket] == local_hashes[bucket] {
                     continue;
                 }
-                if known.len() >= KNOWN_MAX {
+                if entries.len() >= ENTRIES_MAX {
                     break;
                 }
                 buckets.push(u8::try_from(bucket).expect("there are 256 buckets"));
-                known.extend(self.table.bucket(bucket).map(|index| self.known(index)));
+                entries.extend(self.table.bucket(bucket).map(|index| self.entry_summary(index)));
             }
         }
-        Answer::Differences { buckets, known }
+        Answer::Differences { buckets, known: entries }
     }
 
-    fn known(&self, index: MemberIndex) -> Known {
+    fn entry_summary(&self, index: MemberIndex) -> Known {
         let entry = self.table.entry(index);
         Known { id: entry.id(), epoch: entry.epoch, state: entry.state, word: self.table.record_hash(index) }
     }
 
     /// Processes the differences: determines which records to request and which to send.
-    pub(super) fn handle_differences(&mut self, from: Target, mut buckets: Vec<u8>, mut known: Vec<Known>) {
+    pub(super) fn handle_differences(&mut self, from: Target, mut buckets: Vec<u8>, mut entries: Vec<Known>) {
         buckets.sort_unstable();
         buckets.dedup();
-        known.truncate(RECEIVED_ENTRIES_MAX);
-        known.sort_unstable_by_key(|known| known.id);
-        known.dedup_by_key(|known| known.id);
+        entries.truncate(RECEIVED_ENTRIES_MAX);
+        entries.sort_unstable_by_key(|summary| summary.id);
+        entries.dedup_by_key(|summary| summary.id);
         let mut wanted = Vec::new();
         let mut cards = Vec::new();
         let mut accused = Vec::new();
-        for remote in &known {
+        for remote in &entries {
             match self.compare_entry(*remote, from) {
-                EntryDiff::Same => {}
+                EntryDiff::NoAction => {}
                 EntryDiff::RemoteIsNewer => wanted.push(remote.id),
                 EntryDiff::LocalIsNewer(index) => cards.extend(self.current_card(index)),
                 EntryDiff::DeadHere(epoch) => accused.push((remote.id, epoch)),
@@ -244,12 +244,12 @@ impl Swim {
         }
         for bucket in buckets {
             // What does not fit is compared next time, because the other side then starts at another bucket.
-            if cards.len() >= KNOWN_MAX {
+            if cards.len() >= ENTRIES_MAX {
                 break;
             }
             for index in self.table.bucket(usize::from(bucket)) {
                 let entry = self.table.entry(index);
-                let is_mentioned = known.binary_search_by_key(&entry.id(), |known| known.id).is_ok();
+                let is_mentioned = entries.binary_search_by_key(&entry.id(), |summary| summary.id).is_ok();
                 if !is_mentioned && entry.state.is_live() {
                     cards.extend(self.current_card(index));
                 }
@@ -265,7 +265,7 @@ impl Swim {
     /// Compares the other side's entry for a member with the local one.
     fn compare_entry(&mut self, remote: Known, from: Target) -> EntryDiff {
         let Some(index) = self.table.find(remote.id) else {
-            return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::Same };
+            return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::NoAction };
         };
         if remote.id == self.config.id && remote.state == State::Left {
             self.start_later_generation(remote.epoch);
@@ -277,11 +277,11 @@ impl Swim {
         if is_disputed && state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
             self.accuse(remote.id, epoch);
-            return EntryDiff::Same;
+            return EntryDiff::NoAction;
         }
         if remote.state == State::Left && from.id == Some(remote.id) {
             self.apply_left(remote.id, remote.epoch, remote.id, None);
-            return EntryDiff::Same;
+            return EntryDiff::NoAction;
         }
         let is_record_missing = remote.epoch == epoch && local_hash == 0 && remote.word != 0;
         match (state.is_live(), remote.state.is_live()) {
@@ -290,12 +290,12 @@ impl Swim {
             (true, true) if remote.epoch < epoch => EntryDiff::LocalIsNewer(index),
             (true, false) if remote.epoch >= epoch => {
                 self.accuse(remote.id, remote.epoch);
-                EntryDiff::Same
+                EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
             (false, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
             (false, true) => EntryDiff::DeadHere(epoch),
-            (true, true) | (false, false) => EntryDiff::Same,
+            (true, true) | (false, false) => EntryDiff::NoAction,
         }
     }
 
@@ -325,16 +325,16 @@ impl Swim {
     /// Applies records from another table. Returns the members that are considered dead here in spite of them.
     fn apply_cards(&mut self, cards: Vec<Card>, from: Option<NodeId>) -> Vec<(NodeId, Epoch)> {
         let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
-        let mut dead = Vec::new();
+        let mut dead_here = Vec::new();
         for card in cards.iter().take(RECEIVED_ENTRIES_MAX) {
             self.apply_card(card, from == Some(card.record.id), should_gossip);
             if let Some(index) = self.table.find(card.record.id)
                 && let (State::Dead | State::Left, epoch) = self.state_and_epoch(index)
             {
-                dead.push((card.record.id, epoch));
+                dead_here.push((card.record.id, epoch));
             }
         }
-        dead
+        dead_here
     }
 
     fn accuse_all(&mut self, accused: Vec<(NodeId, Epoch)>) {
@@ -362,8 +362,8 @@ impl Swim {
 
     /// Notifies some of the accused members. This happens together with gossip.
     pub(super) fn notify_accused(&mut self) {
-        let mut notified = 0;
-        while notified < NOTIFIED_PER_INTERVAL_MAX {
+        let mut notified_count = 0;
+        while notified_count < NOTIFIED_PER_INTERVAL_MAX {
             let Some((id, epoch)) = self.syncing.accused.pop_front() else { return };
             let Some(index) = self.table.find(id) else { continue };
             let (state, known_epoch) = self.state_and_epoch(index);
@@ -375,15 +375,15 @@ impl Swim {
             self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Accusation(epoch));
             let deadline = self.now + self.period().saturating_mul(REFUTATION_PERIODS);
             self.syncing.notified.push_back(Notice { deadline, id, epoch });
-            notified += 1;
+            notified_count += 1;
         }
     }
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
     pub(super) fn suspect_unrefuted(&mut self) {
         let limit = self.normal_suspects_max();
-        let mut suspected = 0;
-        while suspected < limit
+        let mut suspected_count = 0;
+        while suspected_count < limit
             && let Some(Notice { id, epoch, .. }) =
                 self.syncing.notified.pop_front_if(|notice| notice.deadline <= self.now)
         {
@@ -391,7 +391,7 @@ impl Swim {
             let (state, known_epoch) = self.state_and_epoch(index);
             if state == State::Alive && known_epoch <= epoch {
                 self.apply_suspect(id, epoch, self.config.id, None);
-                suspected += 1;
+                suspected_count += 1;
             }
         }
     }
@@ -401,7 +401,7 @@ impl Swim {
 #[derive(Clone, Deserialize, Serialize)]
 enum EntryDiff {
     /// Nothing has to be done.
-    Same,
+    NoAction,
     /// The other side's record is newer.
     RemoteIsNewer,
     /// The local record is newer.

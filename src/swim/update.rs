@@ -9,7 +9,7 @@ use core::time::Duration;
 use super::epoch::Epoch;
 use super::member::{Claim, Record, State, Verdict, check_claim};
 use super::state::{Cause, RecentDeath, TimeoutRange, Tombstone, Tombstones};
-use super::suspicion::{Accusation, Due};
+use super::suspicion::{Accusation, DueAction};
 use super::table::MemberIndex;
 use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
@@ -24,32 +24,32 @@ const TOMBSTONES_PER_MEMBER: usize = 4;
 /// timeout.
 const NOTICES_MAX: usize = 64;
 /// Maximum number of recently dead members that still receive updates.
-const RECENT_MAX: usize = 64;
+const RECENT_DEATHS_MAX: usize = 64;
 
 impl Tombstones {
     fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, is_reachable: bool) {
-        self.all.push_back(Tombstone { expires_at, id, epoch });
+        self.by_expiry.push_back(Tombstone { expires_at, id, epoch });
         if !is_reachable {
             return;
         }
-        if self.recent.len() == RECENT_MAX {
-            self.recent.pop_front();
+        if self.recent_deaths.len() == RECENT_DEATHS_MAX {
+            self.recent_deaths.pop_front();
         }
-        self.recent.push_back(RecentDeath { died_at: now, id });
+        self.recent_deaths.push_back(RecentDeath { died_at: now, id });
     }
 
     /// Returns the number of members that died within the last `window`.
-    pub(super) fn recently_dead(&self, now: Instant, window: Duration) -> usize {
-        self.recent.iter().rev().take_while(|death| now < death.died_at + window).count()
+    pub(super) fn recently_dead_count(&self, now: Instant, window: Duration) -> usize {
+        self.recent_deaths.iter().rev().take_while(|death| now < death.died_at + window).count()
     }
 
     /// Returns a recently dead member by position, the latest first.
-    pub(super) fn recent(&self, position: usize) -> Option<NodeId> {
-        self.recent.iter().rev().nth(position).map(|death| death.id)
+    pub(super) fn nth_recently_dead(&self, position: usize) -> Option<NodeId> {
+        self.recent_deaths.iter().rev().nth(position).map(|death| death.id)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.all.front().map(|tombstone| tombstone.expires_at)
+        self.by_expiry.front().map(|tombstone| tombstone.expires_at)
     }
 }
 
@@ -69,46 +69,46 @@ impl Swim {
             self.apply_own_id_claim(record.epoch, record.boot, Some(record.address));
             return;
         }
-        let found = self.table.find(record.id);
+        let known_index = self.table.find(record.id);
         // A claim that another member passed on may be forged, with an epoch that the owner cannot exceed. So
         // it has to pass the stricter check.
-        let known_epoch = found.map(|index| self.table.entry(index).epoch);
+        let known_epoch = known_index.map(|index| self.table.entry(index).epoch);
         if !record.epoch.is_plausible(!is_first_hand, known_epoch, self.wall) || record.address.port() == 0 {
             self.stats.implausible += 1;
             return;
         }
-        if let Some(index) = found
+        if let Some(index) = known_index
             && known_epoch == Some(record.epoch)
         {
             self.apply_same_epoch(index, record, metadata);
             return;
         }
-        let known = found.map(|index| self.state_and_epoch(index));
+        let known = known_index.map(|index| self.state_and_epoch(index));
         if check_claim(Claim::Alive, record.epoch, known) != Verdict::Accept {
             return;
         }
-        if found.is_none() && self.table.len() >= self.config.members_max {
+        if known_index.is_none() && self.table.len() >= self.config.members_max {
             self.stats.table_full += 1;
             return;
         }
-        let index = self.store_record(found, record);
+        let index = self.store_record(known_index, record);
         self.store_metadata(record, metadata);
         if should_gossip {
             self.broadcasts.put(&self.table, index);
         }
     }
 
-    fn store_record(&mut self, found: Option<MemberIndex>, record: &Record) -> MemberIndex {
+    fn store_record(&mut self, known_index: Option<MemberIndex>, record: &Record) -> MemberIndex {
         let now_seconds = self.now_seconds();
-        let Some(index) = found else {
+        let Some(index) = known_index else {
             self.emit(Event::Joined(record.id));
             return self.table.insert(record, State::Alive, now_seconds, &mut self.rngs.order);
         };
-        let before = self.table.record(index);
-        let state = self.table.entry(index).state;
+        let old_record = self.table.record(index);
+        let old_state = self.table.entry(index).state;
         self.suspicions.end(index);
         self.table.replace_record(index, record, State::Alive, now_seconds, &mut self.rngs.order);
-        match state {
+        match old_state {
             State::Alive => {}
             State::Suspect => {
                 self.emit(Event::Cleared(record.id));
@@ -116,15 +116,15 @@ impl Swim {
             }
             State::Dead | State::Left => self.emit(Event::Rejoined(record.id)),
         }
-        if before.address != record.address && before.address.port() != 0 {
+        if old_record.address != record.address && old_record.address.port() != 0 {
             self.emit(Event::AddressChanged(record.id));
         }
         let attributes = |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
         // A member that restarts within a suspicion would otherwise cause no event.
-        let has_restarted = before.boot != record.boot
-            && before.address.port() != 0
-            && matches!(state, State::Alive | State::Suspect);
-        if attributes(&before) != attributes(record) || has_restarted {
+        let has_restarted = old_record.boot != record.boot
+            && old_record.address.port() != 0
+            && matches!(old_state, State::Alive | State::Suspect);
+        if attributes(&old_record) != attributes(record) || has_restarted {
             self.emit(Event::Updated(record.id));
         }
         index
@@ -153,8 +153,11 @@ impl Swim {
         if !self.screen_accusation(id, epoch, Some(by), reply_to) {
             return;
         }
-        let found = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
-        match (check_claim(Claim::Suspect, epoch, found.map(|index| self.state_and_epoch(index))), found) {
+        let known_index = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
+        match (
+            check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index))),
+            known_index,
+        ) {
             (Verdict::Accept, Some(index)) => self.suspect(index, epoch, by, Cause::Silence),
             (Verdict::Confirm, Some(index)) => {
                 if self.suspicions.confirm(index, by) {
@@ -171,7 +174,7 @@ impl Swim {
     pub(super) fn suspect(&mut self, index: MemberIndex, epoch: Epoch, by: NodeId, cause: Cause) {
         let entry = self.table.entry(index);
         let id = entry.id();
-        let state = entry.state;
+        let old_state = entry.state;
         let zone = self.table.zone(index);
         let held_until = if cause == Cause::Silence { self.check_mass_suspicion(zone) } else { None };
         let accusation = Accusation { by, cause, zone, timeout_range: self.timeout_range(cause), held_until };
@@ -179,7 +182,7 @@ impl Swim {
         self.table.set(index, State::Suspect, epoch, now_seconds, &mut self.rngs.order);
         self.suspicions.begin(index, accusation, self.now);
         self.stats.suspicions += 1;
-        match state {
+        match old_state {
             State::Alive => self.emit(Event::Suspected(id)),
             State::Suspect => {}
             State::Dead | State::Left => {
@@ -193,29 +196,32 @@ impl Swim {
     /// Returns the timeout range of a suspicion that begins now.
     fn timeout_range(&self, cause: Cause) -> TimeoutRange {
         let timing = &self.config.timing;
-        let n = self.table.size();
-        let shortest = timing.min_suspicion_timeout(n);
-        let longest = timing.max_suspicion_timeout(n);
+        let member_count = self.table.size();
+        let timeout_min = timing.min_suspicion_timeout(member_count);
+        let timeout_max = timing.max_suspicion_timeout(member_count);
         let is_fixed = cause != Cause::Silence || !self.config.caution.confirmation;
-        let confirmations = if is_fixed { 0 } else { timing.confirmations(n) };
-        TimeoutRange::new(shortest, longest, confirmations)
+        let confirmations = if is_fixed { 0 } else { timing.confirmations(member_count) };
+        TimeoutRange::new(timeout_min, timeout_max, confirmations)
     }
 
     pub(super) fn apply_dead(&mut self, id: NodeId, epoch: Epoch, reply_to: Option<Target>) {
         if !self.screen_accusation(id, epoch, None, reply_to) {
             return;
         }
-        let found = self.table.find(id);
-        match (check_claim(Claim::Dead, epoch, found.map(|index| self.state_and_epoch(index))), found) {
+        let known_index = self.table.find(id);
+        match (
+            check_claim(Claim::Dead, epoch, known_index.map(|index| self.state_and_epoch(index))),
+            known_index,
+        ) {
             (Verdict::Accept, Some(index)) => {
                 let is_delayed = self.delay_dead_claim(index, epoch);
                 if !is_delayed {
-                    self.declare(index, State::Dead, epoch);
+                    self.declare_down(index, State::Dead, epoch);
                 }
             }
             (Verdict::Accept, None) => self.insert_tombstone(id, epoch, State::Dead),
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
-                self.declare(index, State::Dead, epoch);
+                self.declare_down(index, State::Dead, epoch);
             }
             (Verdict::Doubt, _) => self.accuse(id, epoch),
             (Verdict::Ignore | Verdict::Confirm | Verdict::Incomplete, _) => {}
@@ -247,17 +253,18 @@ impl Swim {
         if !self.screen_accusation(id, epoch, None, reply_to) {
             return;
         }
-        let found = self.table.find(id);
+        let known_index = self.table.find(id);
         if from != id {
-            self.apply_indirect_left(found, epoch, from);
+            self.apply_indirect_left(known_index, epoch, from);
             return;
         }
-        if check_claim(Claim::Left, epoch, found.map(|index| self.state_and_epoch(index))) != Verdict::Accept
+        if check_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)))
+            != Verdict::Accept
         {
             return;
         }
-        match found {
-            Some(index) => self.declare(index, State::Left, epoch),
+        match known_index {
+            Some(index) => self.declare_down(index, State::Left, epoch),
             None => self.insert_tombstone(id, epoch, State::Left),
         }
     }
@@ -266,8 +273,8 @@ impl Swim {
     ///
     /// Leaving is final, so other members must not be able to forge it. The member gets the shortest suspicion
     /// timeout to refute the claim, and has left if it does not.
-    fn apply_indirect_left(&mut self, found: Option<MemberIndex>, epoch: Epoch, from: NodeId) {
-        let Some(index) = found else { return };
+    fn apply_indirect_left(&mut self, known_index: Option<MemberIndex>, epoch: Epoch, from: NodeId) {
+        let Some(index) = known_index else { return };
         let (state, known_epoch) = self.state_and_epoch(index);
         let is_already_reported = self
             .suspicions
@@ -294,8 +301,8 @@ impl Swim {
             self.handle_own_accusation(epoch, by, reply_to);
             return false;
         }
-        let known = self.table.find(id).map(|index| self.table.entry(index).epoch);
-        let is_plausible = epoch.is_plausible(true, known, self.wall);
+        let known_epoch = self.table.find(id).map(|index| self.table.entry(index).epoch);
+        let is_plausible = epoch.is_plausible(true, known_epoch, self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
         }
@@ -308,21 +315,21 @@ impl Swim {
     }
 
     /// Marks a member as dead or left.
-    fn declare(&mut self, index: MemberIndex, state: State, epoch: Epoch) {
-        let before = self.table.entry(index).state;
+    fn declare_down(&mut self, index: MemberIndex, state: State, epoch: Epoch) {
+        let old_state = self.table.entry(index).state;
         let id = self.table.entry(index).id();
         self.suspicions.end(index);
         let now_seconds = self.now_seconds();
         self.table.set(index, state, epoch, now_seconds, &mut self.rngs.order);
-        if before != state {
+        if old_state != state {
             match state {
                 State::Left => self.emit(Event::Left(id)),
                 State::Alive | State::Suspect | State::Dead => self.emit(Event::Dead(id)),
             }
         }
-        let until = self.now + self.config.timing.retention;
+        let expires_at = self.now + self.config.timing.retention;
         let is_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
-        self.tombstones.add(id, epoch, self.now, until, is_reachable);
+        self.tombstones.add(id, epoch, self.now, expires_at, is_reachable);
         self.broadcasts.put(&self.table, index);
         self.limit_tombstones();
     }
@@ -346,15 +353,15 @@ impl Swim {
     pub(super) fn expire_suspicions(&mut self) {
         while let Some(due) = self.suspicions.next_due(self.now) {
             match due {
-                Due::Notify(index) => self.notify_suspect(index),
-                Due::TimedOut { index, reported_left: true } => {
+                DueAction::Notify(index) => self.notify_suspect(index),
+                DueAction::TimedOut { index, reported_left: true } => {
                     let epoch = self.table.entry(index).epoch;
-                    self.declare(index, State::Left, epoch);
+                    self.declare_down(index, State::Left, epoch);
                 }
-                Due::TimedOut { index, reported_left: false } => {
+                DueAction::TimedOut { index, reported_left: false } => {
                     self.stats.declared_dead += 1;
                     let epoch = self.table.entry(index).epoch;
-                    self.declare(index, State::Dead, epoch);
+                    self.declare_down(index, State::Dead, epoch);
                 }
             }
         }
@@ -373,21 +380,21 @@ impl Swim {
 
     /// Removes members that have been dead for the retention time.
     pub(super) fn expire_tombstones(&mut self) {
-        while self.tombstones.deadline().is_some_and(|until| until <= self.now) {
+        while self.tombstones.deadline().is_some_and(|expires_at| expires_at <= self.now) {
             self.remove_oldest_tombstone();
         }
     }
 
     fn limit_tombstones(&mut self) {
         let limit = TOMBSTONE_CAPACITY_MIN.max(TOMBSTONES_PER_MEMBER * self.table.size());
-        while self.tombstones.all.len() > limit {
+        while self.tombstones.by_expiry.len() > limit {
             self.remove_oldest_tombstone();
         }
     }
 
     fn remove_oldest_tombstone(&mut self) {
         let Tombstone { id, epoch, .. } =
-            self.tombstones.all.pop_front().expect("the caller has seen a tombstone");
+            self.tombstones.by_expiry.pop_front().expect("the caller has seen a tombstone");
         let Some(index) = self.table.find(id) else { return };
         if self.table.entry(index).state.is_live() || self.table.entry(index).epoch != epoch {
             return;

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::cluster::{TestCluster, boxed};
+use super::cluster::{TestCluster, machine_factory};
 use super::error::TestClusterError;
 use super::settings::{Configure, Settings};
 use crate::application::state_machine::StateMachine;
@@ -99,8 +99,9 @@ impl TestClusterBuilder {
     where
         S: StateMachine + Send + 'static,
     {
-        let mut cluster = TestCluster::new(Settings::new(self.nodes, self.configure)?, boxed(state_machine));
-        cluster.checks_replicas = !self.allows_divergence;
+        let mut cluster =
+            TestCluster::new(Settings::new(self.nodes, self.configure)?, machine_factory(state_machine));
+        cluster.must_check_replicas = !self.allows_divergence;
         Ok(cluster)
     }
 }

@@ -74,9 +74,9 @@ impl AsyncUdpSocket for CabledSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         while self.cable.state() != State::Removed {
-            let received = ready!(self.socket.poll_recv(context, buffers, meta))?;
+            let datagram_count = ready!(self.socket.poll_recv(context, buffers, meta))?;
             if self.cable.state() == State::Connected {
-                return Poll::Ready(Ok(received));
+                return Poll::Ready(Ok(datagram_count));
             }
         }
         Poll::Pending

@@ -79,27 +79,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// ```
 pub struct TestCluster {
     settings: Arc<Settings>,
-    new_machine: NewMachine,
+    new_machine: MachineFactory,
     /// The nodes that the test has neither stopped nor crashed.
     processes: SortedMap<u64, Process>,
     isolated: BTreeSet<u64>,
     /// A start in progress. It continues if the call that has begun it is cancelled.
-    starting: Option<PendingStart>,
+    pending_start: Option<PendingStart>,
     external_clients: Mutex<Vec<WeakClient>>,
     /// Whether a divergence has yet to fail the test.
-    pub(super) checks_replicas: bool,
+    pub(super) must_check_replicas: bool,
 }
 
 impl TestCluster {
-    pub(super) fn new(settings: Settings, new_machine: NewMachine) -> TestCluster {
+    pub(super) fn new(settings: Settings, new_machine: MachineFactory) -> TestCluster {
         TestCluster {
             settings: Arc::new(settings),
             new_machine,
             processes: SortedMap::new(),
             isolated: BTreeSet::new(),
-            starting: None,
+            pending_start: None,
             external_clients: Mutex::default(),
-            checks_replicas: true,
+            must_check_replicas: true,
         }
     }
 
@@ -198,7 +198,7 @@ impl TestCluster {
             if let Some(leader) = self.agreed_leader() {
                 return Ok(leader);
             }
-            let ids = Vec::from_iter(self.connected().map(|(id, _)| id.value()));
+            let ids = Vec::from_iter(self.connected_processes().map(|(id, _)| id.value()));
             deadline.wait(format!("the connected nodes {ids:?} have no leader")).await?;
         }
     }
@@ -264,7 +264,7 @@ impl TestCluster {
     where
         S: StateMachine + Send + 'static,
     {
-        self.new_machine = boxed(state_machine);
+        self.new_machine = machine_factory(state_machine);
     }
 
     /// Drops all datagrams from and to a node and its clients, until [`heal`](Self::heal). That outlasts a restart.
@@ -322,17 +322,17 @@ impl TestCluster {
         cable.set_cut(self.isolated.contains(&id));
         let new_machine = Arc::clone(&self.new_machine);
         let start = move || Process::start(&settings, id, builder, new_machine(id), cable);
-        self.starting = Some(PendingStart { id, task: spawn_blocking(start) });
+        self.pending_start = Some(PendingStart { id, task: spawn_blocking(start) });
         self.finish_start().await
     }
 
     async fn finish_start(&mut self) -> Result<(), TestClusterError> {
-        let Some(starting) = &mut self.starting else { return Ok(()) };
-        let id = starting.id;
-        let started = (&mut starting.task).await;
-        self.starting = None;
-        let process = match started {
-            Ok(started) => started?,
+        let Some(pending_start) = &mut self.pending_start else { return Ok(()) };
+        let id = pending_start.id;
+        let start_result = (&mut pending_start.task).await;
+        self.pending_start = None;
+        let process = match start_result {
+            Ok(start_result) => start_result?,
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             Err(_) => return Err(TestClusterError::Node { id, error: RaftNodeError::Cancelled }),
         };
@@ -364,56 +364,59 @@ impl TestCluster {
     /// Waits until the connected nodes have hashed their latest state, if they can.
     async fn wait_for_comparison(&self) {
         let deadline = Instant::now() + COMPARISON_TIMEOUT;
-        let is_due = || self.connected().any(|(id, _)| self.settings.replicas.is_due(id));
-        let can_compare = || self.checks_replicas && self.connected().count() > 1 && self.has_quorum();
-        while can_compare() && is_due() && Instant::now() < deadline {
+        let is_hash_pending =
+            || self.connected_processes().any(|(id, _)| self.settings.replicas.is_hash_pending(id));
+        let can_compare =
+            || self.must_check_replicas && self.connected_processes().count() > 1 && self.has_quorum();
+        while can_compare() && is_hash_pending() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Reports a divergence once.
     fn check_replicas(&mut self) -> Result<(), TestClusterError> {
-        let is_checked = core::mem::take(&mut self.checks_replicas);
+        let is_checked = core::mem::take(&mut self.must_check_replicas);
         match self.settings.replicas.divergence() {
-            Some(what) if is_checked => Err(TestClusterError::Diverged { what }),
+            Some(description) if is_checked => Err(TestClusterError::Diverged { what: description }),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Waits until the cluster can do without a node that is gone.
-    async fn wait_for_failover(&self, lost: u64) -> Result<(), TestClusterError> {
+    async fn wait_for_failover(&self, lost_id: u64) -> Result<(), TestClusterError> {
         if self.has_quorum() {
             self.leader().await?;
         }
         let mut clients = Vec::from_iter(lock(&self.external_clients).iter().filter_map(WeakClient::upgrade));
-        for (_, process) in self.connected() {
+        for (_, process) in self.connected_processes() {
             clients.extend(process.control.clients());
         }
         for client in clients {
-            client.forget(&self.address(lost));
+            client.forget(&self.address(lost_id));
         }
         Ok(())
     }
 
     /// Checks whether the connected nodes are a quorum, in the view of each one that knows the members.
     fn has_quorum(&self) -> bool {
-        let ids: BTreeSet<NodeId> = self.connected().map(|(id, _)| id).collect();
-        let known = Vec::from_iter(
-            self.connected().filter_map(|(_, process)| process.watched.members.borrow().clone()),
+        let ids: BTreeSet<NodeId> = self.connected_processes().map(|(id, _)| id).collect();
+        let memberships = Vec::from_iter(
+            self.connected_processes().filter_map(|(_, process)| process.watched.members.borrow().clone()),
         );
-        !known.is_empty() && known.iter().all(|members| members.is_quorum(&ids))
+        !memberships.is_empty() && memberships.iter().all(|members| members.is_quorum(&ids))
     }
 
     /// Returns a leader that has committed an entry in its term, and that all connected members follow.
     fn agreed_leader(&self) -> Option<u64> {
-        let (leader, _) = self.connected().find(|(id, process)| {
+        let (leader, _) = self.connected_processes().find(|(id, process)| {
             let leadership = *process.watched.leadership.borrow();
             let Some(members) = process.watched.members.borrow().clone() else { return false };
             let is_member = |other: NodeId, process: &Process| {
                 members.contains(other) && process.watched.members.borrow().is_some()
             };
-            let connected =
-                Vec::from_iter(self.connected().filter(|(other, process)| is_member(*other, process)));
+            let connected = Vec::from_iter(
+                self.connected_processes().filter(|(other, process)| is_member(*other, process)),
+            );
             leadership.fencing_token().is_some()
                 && members.is_quorum(&connected.iter().map(|(other, _)| *other).collect())
                 && connected.iter().all(|(_, other)| other.watched.leadership.borrow().leader == Some(*id))
@@ -422,7 +425,7 @@ impl TestCluster {
     }
 
     /// Returns the nodes that run and are not isolated.
-    fn connected(&self) -> impl Iterator<Item = (NodeId, &Process)> {
+    fn connected_processes(&self) -> impl Iterator<Item = (NodeId, &Process)> {
         let connected =
             self.processes.iter().filter(|(id, process)| process.is_running() && !self.isolated.contains(id));
         connected.filter_map(|(id, process)| Some((NodeId::new(*id)?, process)))
@@ -467,9 +470,9 @@ struct PendingStart {
 }
 
 /// Creates the state machine of the node with this ID.
-type NewMachine = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
+type MachineFactory = Arc<dyn Fn(u64) -> BoxedMachine + Send + Sync>;
 
-pub(super) fn boxed<S>(state_machine: impl Fn(u64) -> S + Send + Sync + 'static) -> NewMachine
+pub(super) fn machine_factory<S>(state_machine: impl Fn(u64) -> S + Send + Sync + 'static) -> MachineFactory
 where
     S: StateMachine + Send + 'static,
 {
@@ -484,10 +487,10 @@ impl Deadline {
         Deadline(Instant::now() + TIMEOUT)
     }
 
-    /// Waits until the next check. `what` describes the present state, for the error.
-    async fn wait(&self, what: String) -> Result<(), TestClusterError> {
+    /// Waits until the next check. `description` describes the present state, for the error.
+    async fn wait(&self, description: String) -> Result<(), TestClusterError> {
         if Instant::now() >= self.0 {
-            return Err(TestClusterError::Timeout { what, waited: TIMEOUT });
+            return Err(TestClusterError::Timeout { what: description, waited: TIMEOUT });
         }
         sleep(POLL_INTERVAL).await;
         Ok(())
@@ -503,7 +506,7 @@ mod tests {
 
     /// Returns a cluster whose only node is down, and panics when it starts.
     fn unstarted() -> TestCluster {
-        let new_machine = boxed(|_| -> KeyValue { panic!("no state machine") });
+        let new_machine = machine_factory(|_| -> KeyValue { panic!("no state machine") });
         TestCluster::new(Settings::new(1, Vec::new()).unwrap(), new_machine)
     }
 
@@ -526,7 +529,7 @@ mod tests {
         let mut cluster = unstarted();
         let start = tokio::spawn(core::future::pending());
         start.abort();
-        cluster.starting = Some(PendingStart { id: 1, task: start });
+        cluster.pending_start = Some(PendingStart { id: 1, task: start });
         let result = cluster.finish_start().await;
         assert_matches!(result, Err(TestClusterError::Node { id: 1, error: RaftNodeError::Cancelled }));
     }

@@ -24,36 +24,36 @@ pub(super) struct Process {
     pub(super) watched: Watched,
     pub(super) cable: Cable,
     /// The ID of the node, if it hosts partitions.
-    hosts_partitions_as: Option<NodeId>,
+    partition_host_id: Option<NodeId>,
 }
 
 impl Process {
     /// Starts a node whose sockets, and those of its clients, are attached to `cable`. This blocks.
     pub(super) fn start(
-        cluster: &Settings,
+        cluster_settings: &Settings,
         id: u64,
         builder: NodeBuilder,
         state_machine: BoxedMachine,
         cable: Cable,
     ) -> Result<Process, TestClusterError> {
-        let port = cluster.port(id);
+        let port = cluster_settings.port(id);
         // Datagrams that have arrived while a node was down are lost. At the first start, they save its peers a retransmission.
         if builder.data_dir.exists() {
             while port.socket.recv(&mut [0]).is_ok() {}
         }
         let socket = port.socket.try_clone()?;
         let address = port.address;
-        let attached = cable.clone();
+        let socket_cable = cable.clone();
         let open_socket = Arc::new(move |bind: SocketAddr| {
             let environment = if bind == address {
                 Environment::on(socket.try_clone()?)
             } else {
                 Environment::system(bind)
             };
-            Ok(attached.attach(environment?))
+            Ok(socket_cable.attach(environment?))
         });
-        let observer = cluster.replicas.observer(builder.config.id);
-        let hosts_partitions_as = builder.config.partitioning.is_some().then_some(builder.config.id);
+        let observer = cluster_settings.replicas.observer(builder.config.id);
+        let partition_host_id = builder.config.partitioning.is_some().then_some(builder.config.id);
         // The nodes take turns, in case a request for votes arrives before the bootstrap. A recording could not replay this.
         let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
         let settings = NodeSettings {
@@ -62,8 +62,8 @@ impl Process {
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };
-        let operator = OperatorSource::Given(Box::new(cluster.credentials(Caller::Operator)?));
-        let directory = Some(Arc::clone(&cluster.directory));
+        let operator = OperatorSource::Supplied(Box::new(cluster_settings.credentials(Caller::Operator)?));
+        let directory = Some(Arc::clone(&cluster_settings.directory));
         let node = RaftNode::launch(settings, operator, directory, Box::new((state_machine, observer)))
             .map_err(|error| TestClusterError::Node { id, error })?;
         Ok(Process {
@@ -71,7 +71,7 @@ impl Process {
             watched: node.watched(),
             node: Some(node),
             cable,
-            hosts_partitions_as,
+            partition_host_id,
         })
     }
 
@@ -93,7 +93,7 @@ impl Process {
 
     /// Describes why a new topic would leave this node out. A node without replicas is ready in spite of that.
     async fn partitions_not_ready_reason(&self) -> Option<String> {
-        let id = self.hosts_partitions_as?;
+        let id = self.partition_host_id?;
         let result = self.control.own_client().metadata().await;
         match result.map(|(_, metadata)| metadata.node(id).map(|record| record.state)) {
             Ok(Some(NodeState::Active)) => None,

@@ -25,7 +25,7 @@ struct State {
     /// The first report of each subject, by the index at which that ends.
     reports: SortedMap<(LogIndex, Subject), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
-    is_due: SortedMap<NodeId, bool>,
+    is_hash_pending: SortedMap<NodeId, bool>,
     divergence: Option<String>,
 }
 
@@ -48,7 +48,7 @@ struct Report {
 impl Replicas {
     /// Returns the observer for one process of a node.
     pub fn observer<S: StateMachine>(&self, node: NodeId) -> impl Observer<S> + Send + use<S> {
-        Reporter { replicas: self.clone(), node, reported: Vec::new(), difference: None }
+        Reporter { replicas: self.clone(), node, reported_fingerprints: Vec::new(), difference: None }
     }
 
     /// Describes the first divergence, if there is one.
@@ -58,8 +58,8 @@ impl Replicas {
     }
 
     /// Checks whether a node has yet to hash the state after its last command.
-    pub(super) fn is_due(&self, node: NodeId) -> bool {
-        lock(&self.0).is_due.get(&node) == Some(&true)
+    pub(super) fn is_hash_pending(&self, node: NodeId) -> bool {
+        lock(&self.0).is_hash_pending.get(&node) == Some(&true)
     }
 }
 
@@ -74,27 +74,27 @@ impl State {
     }
 
     fn compare(&mut self, subject: Subject, report: Report) {
-        let Report { node, fingerprint: own, .. } = report;
-        let first = self.reports.entry((own.until, subject)).or_insert(report);
-        if first.lineage != report.lineage {
-            *first = report;
+        let Report { node, fingerprint, .. } = report;
+        let first_report = self.reports.entry((fingerprint.until, subject)).or_insert(report);
+        if first_report.lineage != report.lineage {
+            *first_report = report;
         }
         let difference = match subject {
-            Subject::AnswersAfter(after) if own.has_other_answers(&first.fingerprint) => {
-                Some(format!("other answers between index {after} and {}", own.until))
+            Subject::AnswersAfter(after) if fingerprint.has_other_answers(&first_report.fingerprint) => {
+                Some(format!("other answers between index {after} and {}", fingerprint.until))
             }
-            Subject::State if own.has_other_state(&first.fingerprint) => {
-                Some(format!("another state at index {}", own.until))
+            Subject::State if fingerprint.has_other_state(&first_report.fingerprint) => {
+                Some(format!("another state at index {}", fingerprint.until))
             }
             Subject::AnswersAfter(_) | Subject::State => None,
         };
         if let Some(difference) = difference {
-            let other = if first.node == node {
+            let other_party = if first_report.node == node {
                 "before its restart".to_owned()
             } else {
-                format!("node {}", first.node)
+                format!("node {}", first_report.node)
             };
-            self.divergence.get_or_insert(format!("node {node} has {difference} than {other}"));
+            self.divergence.get_or_insert(format!("node {node} has {difference} than {other_party}"));
         }
         if self.reports.len() > FINGERPRINTS_MAX {
             self.reports.pop_first();
@@ -105,7 +105,7 @@ impl State {
 struct Reporter {
     replicas: Replicas,
     node: NodeId,
-    reported: Vec<Fingerprint>,
+    reported_fingerprints: Vec<Fingerprint>,
     /// What the node has found itself. It may be only the order of a `HashMap`.
     difference: Option<String>,
 }
@@ -124,11 +124,13 @@ impl<S: StateMachine> Observer<S> for Reporter {
         }
         let fingerprints = node.fingerprints();
         let mut state = lock(&self.replicas.0);
-        state.is_due.insert(self.node, node.awaits_comparison());
-        for &fingerprint in fingerprints.iter().filter(|fingerprint| !self.reported.contains(fingerprint)) {
+        state.is_hash_pending.insert(self.node, node.awaits_comparison());
+        for &fingerprint in
+            fingerprints.iter().filter(|fingerprint| !self.reported_fingerprints.contains(fingerprint))
+        {
             state.add(Report { node: self.node, lineage: node.lineage(), fingerprint });
         }
-        self.reported = fingerprints;
+        self.reported_fingerprints = fingerprints;
         // Only the nodes compare large states.
         if self.difference.is_some()
             && state.divergence.is_none()

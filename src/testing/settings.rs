@@ -19,7 +19,7 @@ use crate::quic::{Authority, Credentials, CredentialsError, Identity, NodeBuilde
 use crate::raft::MEMBERS_MAX;
 
 /// Name of every test cluster. Each has its own certificate authority, so the nodes of two clusters never connect.
-const CLUSTER: &str = "test";
+const CLUSTER_NAME: &str = "test";
 
 /// Changes the configuration of a node.
 pub(super) type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;
@@ -39,16 +39,16 @@ pub(super) struct Port {
 }
 
 impl Settings {
-    pub(super) fn new(nodes: u64, configure: Vec<Configure>) -> Result<Settings, TestClusterError> {
+    pub(super) fn new(node_count: u64, configure: Vec<Configure>) -> Result<Settings, TestClusterError> {
         let limit = to_u64(MEMBERS_MAX);
-        if !(1..=limit).contains(&nodes) {
-            return Err(TestClusterError::Size { nodes, limit });
+        if !(1..=limit).contains(&node_count) {
+            return Err(TestClusterError::Size { nodes: node_count, limit });
         }
         if is_clock_paused() {
             return Err(TestClusterError::PausedClock);
         }
         let mut ports = SortedMap::new();
-        for id in 1..=nodes {
+        for id in 1..=node_count {
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             socket.set_nonblocking(true)?;
             ports.insert(id, Port { address: socket.local_addr()?, socket });
@@ -57,7 +57,7 @@ impl Settings {
         Ok(Settings {
             ports,
             directory,
-            authority: Authority::generate(CLUSTER)?,
+            authority: Authority::generate(CLUSTER_NAME)?,
             replicas: Replicas::default(),
             configure,
         })
@@ -85,7 +85,7 @@ impl Settings {
     }
 
     pub(super) fn credentials(&self, caller: Caller) -> Result<Credentials, CredentialsError> {
-        self.authority.issue(Identity { caller, cluster: CLUSTER.parse().expect("a valid name") })
+        self.authority.issue(Identity { caller, cluster: CLUSTER_NAME.parse().expect("a valid name") })
     }
 
     /// Returns the settings with which a node starts.

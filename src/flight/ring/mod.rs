@@ -48,41 +48,41 @@ const BLOCK_BYTES: usize = 256 * 1024;
 /// A single buffer would have to grow while the node runs, and copying megabytes would stall the node.
 #[derive(Debug, Default)]
 struct Blocks {
-    full: Vec<Vec<u8>>,
+    sealed: Vec<Vec<u8>>,
     current: Vec<u8>,
     /// Empty blocks, which will be used again.
-    free: Vec<Vec<u8>>,
+    spare: Vec<Vec<u8>>,
     /// Total length of the steps in bytes.
-    length: usize,
+    total_bytes: usize,
 }
 
 impl Blocks {
     fn push(&mut self, step: &StoredStep<'_>) {
         if self.current.len() >= BLOCK_BYTES {
-            let next = self.free.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
-            self.full.push(core::mem::replace(&mut self.current, next));
+            let next_block = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
+            self.sealed.push(core::mem::replace(&mut self.current, next_block));
         }
-        let before = self.current.len();
+        let start = self.current.len();
         codec::encode_into(step, &mut self.current);
-        self.length += self.current.len() - before;
+        self.total_bytes += self.current.len() - start;
     }
 
     /// Removes the steps, and keeps the memory except that of very long steps.
     fn cleared(self) -> Blocks {
-        let Blocks { mut full, current, mut free, .. } = self;
-        full.push(current);
-        full.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
-        for block in full.iter_mut() {
+        let Blocks { mut sealed, current, mut spare, .. } = self;
+        sealed.push(current);
+        sealed.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
+        for block in sealed.iter_mut() {
             block.clear();
         }
-        free.append(&mut full);
-        let current = free.pop().unwrap_or_default();
-        Blocks { full, current, free, length: 0 }
+        spare.append(&mut sealed);
+        let current = spare.pop().unwrap_or_default();
+        Blocks { sealed, current, spare, total_bytes: 0 }
     }
 
-    fn into_full(mut self) -> std::vec::IntoIter<Vec<u8>> {
-        self.full.push(self.current);
-        self.full.into_iter()
+    fn into_blocks(mut self) -> std::vec::IntoIter<Vec<u8>> {
+        self.sealed.push(self.current);
+        self.sealed.into_iter()
     }
 }
 
@@ -93,15 +93,15 @@ struct Half {
     image: Box<Image>,
     steps: Blocks,
     /// States of the snapshots that the node built, in order.
-    built: Vec<Bytes>,
+    built_snapshots: Vec<Bytes>,
     /// Bytes of snapshots that the node released while this half was the newer one. The half still holds them.
-    released: usize,
+    released_bytes: usize,
 }
 
 impl Half {
     /// Returns the number of bytes that count towards the size of the ring.
     fn bytes(&self) -> usize {
-        self.steps.length.saturating_add(self.released)
+        self.steps.total_bytes.saturating_add(self.released_bytes)
     }
 }
 
@@ -112,14 +112,14 @@ pub struct Ring {
     bytes: usize,
     payloads: Payloads,
     key: Key,
-    digests: Digester,
+    digester: Digester,
     older: Option<Half>,
     /// `None` until an image was taken, which is only possible when the node has no further output.
     newer: Option<Half>,
     /// Whether the last step was `Settled`, or there is no step yet.
     is_settled: bool,
     /// States of the snapshots that the node held when it last settled, or has built since.
-    shared: Vec<Bytes>,
+    shared_snapshots: Vec<Bytes>,
     /// Bytes of an incomplete snapshot that the node held when it last settled.
     received_chunk_bytes: u64,
     /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
@@ -127,7 +127,7 @@ pub struct Ring {
     /// Whether a part of a snapshot has arrived since the last snapshot was saved.
     has_received_chunk: bool,
     /// Halves that were dropped last.
-    discarded: Vec<Half>,
+    discarded_halves: Vec<Half>,
 }
 
 /// The contents of a [`Ring`], taken to be written as a flight recording.
@@ -140,8 +140,8 @@ pub struct Tape {
     /// Steps after the image.
     steps: Blocks,
     /// Steps of the newer half, if there are two.
-    later_steps: Option<Blocks>,
-    built: Vec<Bytes>,
+    newer_steps: Option<Blocks>,
+    built_snapshots: Vec<Bytes>,
 }
 
 impl Ring {
@@ -154,15 +154,15 @@ impl Ring {
             bytes,
             payloads,
             key,
-            digests: Digester::new(Some(key)),
+            digester: Digester::new(Some(key)),
             older: None,
             newer: None,
             is_settled: true,
-            shared: Vec::new(),
+            shared_snapshots: Vec::new(),
             received_chunk_bytes: 0,
             must_restart: false,
             has_received_chunk: false,
-            discarded: Vec::new(),
+            discarded_halves: Vec::new(),
         }
     }
 
@@ -176,10 +176,10 @@ impl Ring {
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&StoredStep::Input(now, Cow::Borrowed(input)));
         };
-        self.shared.push(state.clone());
+        self.shared_snapshots.push(state.clone());
         self.push(&StoredStep::Built(now));
         if let Some(newer) = &mut self.newer {
-            newer.built.push(state.clone());
+            newer.built_snapshots.push(state.clone());
         }
     }
 
@@ -192,16 +192,17 @@ impl Ring {
     pub fn output(&mut self, output: &Output) {
         if let Output::SaveSnapshot(snapshot) = output {
             // A snapshot that the node built itself shares its memory with the recorded state.
-            let is_own = self.shared.iter().any(|state| shares_memory(state, &snapshot.state));
+            let is_built_locally =
+                self.shared_snapshots.iter().any(|state| shares_memory(state, &snapshot.state));
             // So does a large one that it has joined. Earlier images would keep all its parts.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
-            let is_from_leader = !is_own || has_received_chunk;
+            let is_from_leader = !is_built_locally || has_received_chunk;
             if is_from_leader && self.payloads == Payloads::Hashed {
                 self.must_restart = true;
             }
         }
         if self.newer.is_some() {
-            let digest = self.digests.of(output);
+            let digest = self.digester.of(output);
             self.push(&StoredStep::Output(digest));
         }
     }
@@ -209,7 +210,7 @@ impl Ring {
     /// Records the end of a drain, and starts a new half if the current one is full.
     pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
         self.said(node);
-        let released = self.take_released(node);
+        let released_bytes = self.take_released_bytes(node);
         let Some(newer) = &mut self.newer else {
             self.newer = start_half(node);
             self.is_settled = true;
@@ -220,19 +221,19 @@ impl Ring {
             self.is_settled = true;
             newer.steps.push(&StoredStep::Settled);
         }
-        newer.released = newer.released.saturating_add(released);
-        let length = newer.steps.length;
+        newer.released_bytes = newer.released_bytes.saturating_add(released_bytes);
+        let step_bytes = newer.steps.total_bytes;
         if self.must_restart || newer.bytes() >= self.bytes / 2 {
             let has_rotated = self.rotate(node);
-            if !has_rotated && length > self.bytes && node.halted().is_none() {
+            if !has_rotated && step_bytes > self.bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
                 self.older = None;
                 self.newer = None;
             }
         }
         let capacity_left = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
-        self.discarded
-            .extend(self.older.take_if(|older| older.released > 0 && older.bytes() > capacity_left));
+        self.discarded_halves
+            .extend(self.older.take_if(|older| older.released_bytes > 0 && older.bytes() > capacity_left));
     }
 
     /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
@@ -256,46 +257,58 @@ impl Ring {
             Some(older) => (older, newer),
             None => (newer?, None),
         };
-        let Half { image, steps, mut built, .. } = first;
-        let mut later_steps = None;
+        let Half { image, steps, mut built_snapshots, .. } = first;
+        let mut newer_steps = None;
         if let Some(second) = second {
-            built.extend(second.built);
-            later_steps = Some(second.steps);
+            built_snapshots.extend(second.built_snapshots);
+            newer_steps = Some(second.steps);
         }
-        Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps, later_steps, built })
+        Some(Tape {
+            reason,
+            payloads: self.payloads,
+            key: self.key,
+            image,
+            steps,
+            newer_steps,
+            built_snapshots,
+        })
     }
 
     /// Takes the data that the ring has discarded. It may hold a whole snapshot, so drop it on another thread.
     pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
-        let discarded = core::mem::take(&mut self.discarded);
+        let discarded = core::mem::take(&mut self.discarded_halves);
         (!discarded.is_empty()).then_some(discarded)
     }
 
     /// Returns the number of bytes of snapshots that the node has released since it last settled.
-    fn take_released<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
-        let is_released = |state: &mut Bytes| !node.snapshot_states().any(|held| shares_memory(held, state));
-        let states: usize = self.shared.extract_if(.., is_released).map(|state| state.len()).sum();
-        for held in node.snapshot_states() {
-            if !self.shared.iter().any(|state| shares_memory(state, held)) {
-                self.shared.push(held.clone());
+    fn take_released_bytes<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
+        let is_released =
+            |state: &mut Bytes| !node.snapshot_states().any(|held_state| shares_memory(held_state, state));
+        let state_bytes: usize =
+            self.shared_snapshots.extract_if(.., is_released).map(|state| state.len()).sum();
+        for held_state in node.snapshot_states() {
+            if !self.shared_snapshots.iter().any(|state| shares_memory(state, held_state)) {
+                self.shared_snapshots.push(held_state.clone());
             }
         }
-        let before = core::mem::replace(&mut self.received_chunk_bytes, node.snapshot_bytes_received());
-        let parts = if self.received_chunk_bytes < before { before } else { 0 };
-        states.saturating_add(to_usize(parts))
+        let previous_chunk_bytes =
+            core::mem::replace(&mut self.received_chunk_bytes, node.snapshot_bytes_received());
+        let released_chunk_bytes =
+            if self.received_chunk_bytes < previous_chunk_bytes { previous_chunk_bytes } else { 0 };
+        state_bytes.saturating_add(to_usize(released_chunk_bytes))
     }
 
     /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
     fn rotate<S>(&mut self, node: &Node<S>) -> bool {
-        let Some(mut next) = start_half(node) else { return false };
-        self.discarded.clear();
+        let Some(mut new_half) = start_half(node) else { return false };
+        self.discarded_halves.clear();
         if let Some(mut older) = self.older.take() {
-            next.steps = core::mem::take(&mut older.steps).cleared();
-            self.discarded.push(older);
+            new_half.steps = core::mem::take(&mut older.steps).cleared();
+            self.discarded_halves.push(older);
         }
-        self.older = self.newer.replace(next);
+        self.older = self.newer.replace(new_half);
         if self.must_restart {
-            self.discarded.extend(self.older.take());
+            self.discarded_halves.extend(self.older.take());
         }
         self.must_restart = false;
         true
@@ -313,7 +326,7 @@ impl Ring {
 fn start_half<S>(node: &Node<S>) -> Option<Half> {
     let image = Box::new(node.image()?);
     node.overhear();
-    Some(Half { image, steps: Blocks::default(), built: Vec::new(), released: 0 })
+    Some(Half { image, steps: Blocks::default(), built_snapshots: Vec::new(), released_bytes: 0 })
 }
 
 /// Returns whether two states share their memory.
@@ -337,9 +350,10 @@ impl Tape {
     /// Converts the recording into the chunks of a file.
     #[must_use]
     pub fn into_chunks(self) -> Chunks<Steps> {
-        let Tape { reason, payloads, key, image, steps, later_steps, built } = self;
-        let blocks = steps.into_full().chain(later_steps.unwrap_or_default().into_full());
-        let steps = Steps { blocks, block: Vec::new(), read: 0, built: built.into_iter() };
+        let Tape { reason, payloads, key, image, steps, newer_steps, built_snapshots } = self;
+        let blocks = steps.into_blocks().chain(newer_steps.unwrap_or_default().into_blocks());
+        let steps =
+            Steps { blocks, block: Vec::new(), offset: 0, built_snapshots: built_snapshots.into_iter() };
         Chunks::new(&reason, payloads, Some(key), &image, steps)
     }
 }
@@ -350,31 +364,31 @@ pub struct Steps {
     blocks: core::iter::Chain<std::vec::IntoIter<Vec<u8>>, std::vec::IntoIter<Vec<u8>>>,
     block: Vec<u8>,
     /// Number of bytes of the block that were decoded so far.
-    read: usize,
-    built: std::vec::IntoIter<Bytes>,
+    offset: usize,
+    built_snapshots: std::vec::IntoIter<Bytes>,
 }
 
 impl Iterator for Steps {
     type Item = Step;
 
     fn next(&mut self) -> Option<Step> {
-        while self.read == self.block.len() {
+        while self.offset == self.block.len() {
             self.block = self.blocks.next()?;
-            self.read = 0;
+            self.offset = 0;
         }
-        let rest = &self.block[self.read..];
-        let read = codec::decode_prefix::<StoredStep<'_>>(rest);
-        debug_assert!(read.is_ok(), "what was written can be read");
-        let (stored, length) = read.ok()?;
-        self.read += length;
-        Some(match stored {
+        let rest = &self.block[self.offset..];
+        let decoded = codec::decode_prefix::<StoredStep<'_>>(rest);
+        debug_assert!(decoded.is_ok(), "what was written can be read");
+        let (stored_step, length) = decoded.ok()?;
+        self.offset += length;
+        Some(match stored_step {
             StoredStep::Input(now, input) => Step::Input(now, input.into_owned()),
             StoredStep::Timeout(now) => Step::Timeout(now),
             StoredStep::Output(digest) => Step::Output(digest),
             StoredStep::Settled => Step::Settled,
             StoredStep::Said(said) => Step::Said(said),
             StoredStep::Built(now) => {
-                Step::Input(now, Input::SnapshotBuilt(self.built.next().unwrap_or_default()))
+                Step::Input(now, Input::SnapshotBuilt(self.built_snapshots.next().unwrap_or_default()))
             }
         })
     }

@@ -24,8 +24,8 @@ fn steps_span_blocks_in_order_and_blocks_are_reused() {
     let newer = written(Blocks::default().cleared());
     let free = written(Blocks::default()).cleared().free;
     assert!(!free.is_empty() && free.iter().all(|block| block.capacity() <= BLOCK_BYTES * 2));
-    let blocks = older.into_full().chain(newer.into_full());
-    let steps = Steps { blocks, block: Vec::new(), read: 0, built: Vec::new().into_iter() };
+    let blocks = older.into_blocks().chain(newer.into_blocks());
+    let steps = Steps { blocks, block: Vec::new(), read: 0, built_snapshots: Vec::new().into_iter() };
     let expected = (0..40).chain(0..40).map(|place| Step::Input(Instant::ORIGIN, step(place)));
     assert!(steps.eq(expected));
 }

@@ -261,9 +261,9 @@ impl<'a> Iterator for Updates<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Update<'a>> {
-        while let Some(Ok(read)) = self.next_or_error() {
-            if read.is_some() {
-                return read;
+        while let Some(Ok(update)) = self.next_or_error() {
+            if update.is_some() {
+                return update;
             }
         }
         None
@@ -327,8 +327,8 @@ impl<'a> Reader<'a> {
 
     /// Reads an epoch: the generation as a difference to the sender's, which is small, then the incarnation.
     #[inline(always)]
-    fn epoch(&mut self, base: u32) -> Result<Epoch, Malformed> {
-        let generation = base.wrapping_add(unzigzag(self.varint()?));
+    fn epoch(&mut self, base_generation: u32) -> Result<Epoch, Malformed> {
+        let generation = base_generation.wrapping_add(unzigzag(self.varint()?));
         let incarnation = self.varint()?;
         Ok(Epoch::new(u64::from(generation) << 32 | u64::from(incarnation)))
     }
@@ -349,12 +349,12 @@ impl<'a> Reader<'a> {
             return Err(if self.rest.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
         }
         let header_bytes: [u8; HEADER_BYTES] = self.array()?;
-        let mut head = Reader::new(&header_bytes[MAGIC.len()..]);
-        let [major, _minor] = head.array()?;
-        let cluster = head.array()?;
-        let kind = KINDS.get(usize::from(head.byte()?)).copied();
-        let flags = head.byte()?;
-        let source = head.node()?;
+        let mut header_reader = Reader::new(&header_bytes[MAGIC.len()..]);
+        let [major, _minor] = header_reader.array()?;
+        let cluster = header_reader.array()?;
+        let kind = KINDS.get(usize::from(header_reader.byte()?)).copied();
+        let flags = header_reader.byte()?;
+        let source = header_reader.node()?;
         let header = Header {
             cluster,
             kind: if major == MAJOR_VERSION {
@@ -365,11 +365,11 @@ impl<'a> Reader<'a> {
             is_settled: flags & FLAG_SETTLED != 0,
             is_overwhelmed: flags & FLAG_OVERWHELMED != 0,
             source,
-            source_epoch: Epoch::new(u64::from_le_bytes(head.array()?)),
-            source_boot: u32::from_le_bytes(head.array()?),
-            destination: NodeId::new(u64::from_le_bytes(head.array()?)),
-            sequence: u32::from_le_bytes(head.array()?),
-            membership_hash: u64::from_le_bytes(head.array()?),
+            source_epoch: Epoch::new(u64::from_le_bytes(header_reader.array()?)),
+            source_boot: u32::from_le_bytes(header_reader.array()?),
+            destination: NodeId::new(u64::from_le_bytes(header_reader.array()?)),
+            sequence: u32::from_le_bytes(header_reader.array()?),
+            membership_hash: u64::from_le_bytes(header_reader.array()?),
         };
         Ok((header, major == MAJOR_VERSION))
     }
@@ -389,18 +389,18 @@ impl<'a> Reader<'a> {
 
     /// Reads the next update. Returns `None` if its kind belongs to a later version.
     #[inline(always)]
-    fn next_update(&mut self, base: u32) -> Result<Option<Update<'a>>, Malformed> {
+    fn next_update(&mut self, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
         let [kind, length] = self.array()?;
-        Reader::new(self.take(usize::from(length))?).update(kind, base)
+        Reader::new(self.take(usize::from(length))?).update(kind, base_generation)
     }
 
     #[inline(always)]
-    fn update(mut self, kind: u8, base: u32) -> Result<Option<Update<'a>>, Malformed> {
+    fn update(mut self, kind: u8, base_generation: u32) -> Result<Option<Update<'a>>, Malformed> {
         if kind > KIND_LEFT {
             return Ok(None);
         }
         let id = self.node()?;
-        let epoch = self.epoch(base)?;
+        let epoch = self.epoch(base_generation)?;
         Ok(Some(match kind {
             KIND_ALIVE_V4 | KIND_ALIVE_V6 => {
                 let address = self.address(kind == KIND_ALIVE_V6)?;
@@ -438,14 +438,14 @@ fn unzigzag(value: u32) -> u32 {
 /// Writes one datagram into a buffer, from front to back.
 pub(super) struct Writer {
     bytes: Vec<u8>,
-    budget: usize,
+    bytes_max: usize,
     generation: u32,
     updates: usize,
 }
 
 impl Writer {
-    /// Begins a datagram of at most `budget` bytes in the buffer `bytes`, whose content is discarded.
-    pub(super) fn begin(mut bytes: Vec<u8>, budget: usize, header: &Header, body: Body) -> Writer {
+    /// Begins a datagram of at most `bytes_max` bytes in the buffer `bytes`, whose content is discarded.
+    pub(super) fn begin(mut bytes: Vec<u8>, bytes_max: usize, header: &Header, body: Body) -> Writer {
         bytes.clear();
         bytes.resize(HEADER_BYTES + 1, 0);
         let head: &mut [u8; HEADER_BYTES + 1] = bytes.first_chunk_mut().expect("it was just made so long");
@@ -461,7 +461,8 @@ impl Writer {
         head[30..38].copy_from_slice(&header.destination.map_or(0, NodeId::value).to_le_bytes());
         head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
         head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
-        let mut writer = Writer { bytes, budget, generation: header.source_epoch.generation(), updates: 0 };
+        let mut writer =
+            Writer { bytes, bytes_max, generation: header.source_epoch.generation(), updates: 0 };
         writer.body(body);
         let length = writer.bytes.len() - HEADER_BYTES - 1;
         writer.bytes[HEADER_BYTES] = u8::try_from(length).expect("a body is short");
@@ -489,9 +490,9 @@ impl Writer {
         self.bytes.extend_from_slice(&[0, 0]);
         let kind = self.update(update);
         let length = self.bytes.len() - start - 2;
-        let Ok(length) = u8::try_from(length) else { return self.undo(start) };
-        if self.bytes.len() > self.budget {
-            return self.undo(start);
+        let Ok(length) = u8::try_from(length) else { return self.discard_update(start) };
+        if self.bytes.len() > self.bytes_max {
+            return self.discard_update(start);
         }
         self.bytes[start] = kind;
         self.bytes[start + 1] = length;
@@ -505,7 +506,7 @@ impl Writer {
     }
 
     /// Drops an update that does not fit, and returns `false` as the result of [`push`](Self::push).
-    fn undo(&mut self, start: usize) -> bool {
+    fn discard_update(&mut self, start: usize) -> bool {
         self.bytes.truncate(start);
         false
     }

@@ -44,7 +44,7 @@ use crate::base::sorted_map::SortedMap;
 pub(super) const BUCKETS: usize = 256;
 const BUCKETS_LOG2: u32 = 8;
 /// Number of entries from which on the table keeps the hashes of its buckets.
-const CACHE_BUCKETS_FROM: usize = 512;
+const BUCKET_CACHE_ENTRIES_MIN: usize = 512;
 /// Number of cells of the smallest hash table. The number is always a power of two.
 const CELLS_MIN: usize = 16;
 
@@ -157,16 +157,16 @@ pub(super) struct Table {
     entries: Vec<Entry>,
     /// Details by index. Members beyond the end have [`Details::DEFAULT`].
     details: Vec<Details>,
-    free: Vec<MemberIndex>,
+    free_indexes: Vec<MemberIndex>,
     cells: Vec<Option<MemberIndex>>,
     live: Vec<MemberIndex>,
     /// Number of members at the front of `live` that are not yet probed in this round.
-    unprobed: usize,
+    unprobed_count: usize,
     dead: Vec<MemberIndex>,
     /// Position of each member in `live` or `dead`, by index.
     positions: Vec<u32>,
     /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
-    zones: SortedMap<u16, usize>,
+    count_by_zone: SortedMap<u16, usize>,
     hash: u64,
     /// Hash of each bucket. Empty in a small table.
     buckets: Vec<u64>,
@@ -180,13 +180,13 @@ impl Table {
         let mut table = Table {
             entries: Vec::new(),
             details: Vec::new(),
-            free: Vec::new(),
+            free_indexes: Vec::new(),
             cells: vec![None; CELLS_MIN],
             live: Vec::new(),
-            unprobed: 0,
+            unprobed_count: 0,
             dead: Vec::new(),
             positions: vec![0],
-            zones: SortedMap::new(),
+            count_by_zone: SortedMap::new(),
             hash: 0,
             buckets: Vec::new(),
             work: Cell::new(0),
@@ -205,7 +205,7 @@ impl Table {
 
     /// Returns the number of all entries, including dead members and this one.
     pub(super) fn len(&self) -> usize {
-        self.entries.len() - self.free.len()
+        self.entries.len() - self.free_indexes.len()
     }
 
     /// Returns the number of entries, including free ones.
@@ -231,9 +231,9 @@ impl Table {
     /// Returns the number of live members in a failure domain, without this one.
     pub(super) fn zone_size(&self, zone: u16) -> usize {
         if zone == 0 {
-            return self.live.len() - self.zones.values().sum::<usize>();
+            return self.live.len() - self.count_by_zone.values().sum::<usize>();
         }
-        self.zones.get(&zone).copied().unwrap_or_default()
+        self.count_by_zone.get(&zone).copied().unwrap_or_default()
     }
 
     /// Returns the membership hash.
@@ -271,7 +271,10 @@ impl Table {
     pub(super) fn bytes(&self) -> usize {
         self.entries.capacity() * size_of::<Entry>()
             + self.details.capacity() * size_of::<Details>()
-            + (self.cells.capacity() + self.live.capacity() + self.dead.capacity() + self.free.capacity())
+            + (self.cells.capacity()
+                + self.live.capacity()
+                + self.dead.capacity()
+                + self.free_indexes.capacity())
                 * size_of::<MemberIndex>()
             + self.positions.capacity() * size_of::<u32>()
             + self.buckets.capacity() * size_of::<u64>()
@@ -324,11 +327,11 @@ impl Table {
         }
         let ip = self.compact_address(index).ip;
         let (halves, _) = ip.as_chunks::<8>();
-        let front = u64::from_le_bytes(halves[0]);
-        let back = u64::from_le_bytes(halves[1]);
+        let ip_front = u64::from_le_bytes(halves[0]);
+        let ip_back = u64::from_le_bytes(halves[1]);
         let process = u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
-        let mixed = [front, back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
+        let mixed = [ip_front, ip_back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
         u32::try_from(mixed >> 32).expect("the upper half fits").max(1)
     }
 
@@ -353,9 +356,9 @@ impl Table {
     ) -> MemberIndex {
         debug_assert!(self.find(record.id).is_none(), "node {} is in the table twice", record.id);
         let entry = Entry::of(record, state, now_seconds);
-        let index = self.free.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
+        let index = self.free_indexes.pop().unwrap_or_else(|| MemberIndex::new(self.entries.len()));
         if index.as_usize() == self.entries.len() {
-            if self.entries.len() == CACHE_BUCKETS_FROM {
+            if self.entries.len() == BUCKET_CACHE_ENTRIES_MIN {
                 self.buckets = self.compute_buckets();
             }
             push(&mut self.entries, entry);
@@ -383,11 +386,11 @@ impl Table {
         now_seconds: u32,
         rng: &mut Stream,
     ) {
-        let before = self.entry(index).state;
-        if before.is_live() {
+        let old_state = self.entry(index).state;
+        if old_state.is_live() {
             self.toggle_in_hash(index);
         }
-        let changes_list = before.is_live() != state.is_live();
+        let changes_list = old_state.is_live() != state.is_live();
         if changes_list {
             self.remove_from_list(index);
         }
@@ -397,7 +400,7 @@ impl Table {
         }
         entry.state = state;
         entry.epoch = epoch;
-        if before != state {
+        if old_state != state {
             entry.since = now_seconds;
         }
         if changes_list {
@@ -416,25 +419,25 @@ impl Table {
         now_seconds: u32,
         rng: &mut Stream,
     ) {
-        let before = self.entry(index).state;
-        let keeps_list = before.is_live() == state.is_live();
-        if before.is_live() {
+        let old_state = self.entry(index).state;
+        let keeps_list = old_state.is_live() == state.is_live();
+        if old_state.is_live() {
             self.toggle_in_hash(index);
         }
         if !keeps_list {
             self.remove_from_list(index);
         }
-        let zone_before = self.zone(index);
+        let old_zone = self.zone(index);
         self.set_details(index, Details::of(record));
-        let since = if before == state { self.entries[index.as_usize()].since } else { now_seconds };
+        let since = if old_state == state { self.entries[index.as_usize()].since } else { now_seconds };
         self.entries[index.as_usize()] =
             Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
         if !keeps_list {
             self.add_to_list(index, rng);
         } else if state.is_live() {
             self.toggle_in_hash(index);
-            if index != MemberIndex::OWN && zone_before != record.zone {
-                self.remove_from_zone(zone_before);
+            if index != MemberIndex::OWN && old_zone != record.zone {
+                self.remove_from_zone(old_zone);
                 self.add_to_zone(record.zone);
             }
         }
@@ -446,7 +449,7 @@ impl Table {
         self.remove_from_list(index);
         self.remove_from_cells(index);
         self.entries[index.as_usize()].id = None;
-        self.free.push(index);
+        self.free_indexes.push(index);
     }
 
     /// Returns the next member to probe. Each comes up once per round, in an order that is drawn step by step
@@ -455,13 +458,13 @@ impl Table {
         if self.live.is_empty() {
             return None;
         }
-        if self.unprobed == 0 {
-            self.unprobed = self.live.len();
+        if self.unprobed_count == 0 {
+            self.unprobed_count = self.live.len();
         }
-        let chosen = random_below(rng, self.unprobed);
-        self.unprobed -= 1;
-        self.swap_live(chosen, self.unprobed);
-        Some(self.live[self.unprobed])
+        let chosen = random_below(rng, self.unprobed_count);
+        self.unprobed_count -= 1;
+        self.swap_live(chosen, self.unprobed_count);
+        Some(self.live[self.unprobed_count])
     }
 
     /// Returns a random live member.
@@ -481,10 +484,12 @@ impl Table {
         let start = bucket * cell_count / BUCKETS;
         let end = ((bucket + 1) * cell_count).div_ceil(BUCKETS);
         // The cell of a member is its home cell or one after it, with no empty cell in between.
-        let following = (end..start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
-        let overflow = following.map_while(|cell| self.cells[cell]);
-        let inside = (start..end).filter_map(|cell| self.cells[cell]);
-        inside.chain(overflow).filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
+        let following_cells = (end..start + self.cells.len()).map(|cell| cell & (self.cells.len() - 1));
+        let in_following_cells = following_cells.map_while(|cell| self.cells[cell]);
+        let in_home_cells = (start..end).filter_map(|cell| self.cells[cell]);
+        in_home_cells
+            .chain(in_following_cells)
+            .filter(move |index| bucket_of(self.entry(*index).id()) == bucket)
     }
 
     /// Checks the invariants between the parts of the table.
@@ -494,7 +499,7 @@ impl Table {
     /// If an invariant is broken, which is a bug in this crate.
     pub(super) fn assert_invariants(&self) {
         assert_eq!(self.live.len() + self.dead.len() + 1, self.len(), "each is live or dead, but for us");
-        assert!(self.unprobed <= self.live.len());
+        assert!(self.unprobed_count <= self.live.len());
         let mut hash = self.fingerprint(MemberIndex::OWN);
         for (array, is_live) in [(&self.live, true), (&self.dead, false)] {
             for (position, index) in array.iter().enumerate() {
@@ -512,7 +517,11 @@ impl Table {
             assert_eq!(self.buckets, self.compute_buckets(), "the buckets make up the membership hash");
         }
         let in_zones = self.live.iter().filter(|index| self.zone(**index) != 0).count();
-        assert_eq!(in_zones, self.zones.values().sum::<usize>(), "each member is counted in its zone");
+        assert_eq!(
+            in_zones,
+            self.count_by_zone.values().sum::<usize>(),
+            "each member is counted in its zone"
+        );
     }
 
     fn count_access(&self) {
@@ -569,9 +578,9 @@ impl Table {
         push(&mut self.live, index);
         let last = self.live.len() - 1;
         self.set_position(index, last);
-        if random_below(rng, self.live.len()) <= self.unprobed {
-            self.swap_live(last, self.unprobed);
-            self.unprobed += 1;
+        if random_below(rng, self.live.len()) <= self.unprobed_count {
+            self.swap_live(last, self.unprobed_count);
+            self.unprobed_count += 1;
         }
         self.toggle_in_hash(index);
         self.add_to_zone(self.zone(index));
@@ -581,16 +590,16 @@ impl Table {
         let mut position = self.position(index);
         if !self.entry(index).state.is_live() {
             self.dead.swap_remove(position);
-            if let Some(moved) = self.dead.get(position).copied() {
-                self.set_position(moved, position);
+            if let Some(moved_index) = self.dead.get(position).copied() {
+                self.set_position(moved_index, position);
             }
             return;
         }
         self.remove_from_zone(self.zone(index));
-        if position < self.unprobed {
-            self.unprobed -= 1;
-            self.swap_live(position, self.unprobed);
-            position = self.unprobed;
+        if position < self.unprobed_count {
+            self.unprobed_count -= 1;
+            self.swap_live(position, self.unprobed_count);
+            position = self.unprobed_count;
         }
         self.swap_live(position, self.live.len() - 1);
         self.live.pop();
@@ -598,15 +607,15 @@ impl Table {
 
     fn add_to_zone(&mut self, zone: u16) {
         if zone != 0 {
-            *self.zones.entry(zone).or_default() += 1;
+            *self.count_by_zone.entry(zone).or_default() += 1;
         }
     }
 
     fn remove_from_zone(&mut self, zone: u16) {
-        if let Some(size) = self.zones.get_mut(&zone) {
+        if let Some(size) = self.count_by_zone.get_mut(&zone) {
             *size -= 1;
             if *size == 0 {
-                self.zones.remove(&zone);
+                self.count_by_zone.remove(&zone);
             }
         }
     }
@@ -650,11 +659,11 @@ impl Table {
         let mut cell = gap;
         loop {
             cell = (cell + 1) & mask;
-            let Some(next) = self.cells[cell] else { break };
-            let home_cell = self.home_cell(self.entries[next.as_usize()].id());
+            let Some(next_index) = self.cells[cell] else { break };
+            let home_cell = self.home_cell(self.entries[next_index.as_usize()].id());
             // The member may move into the gap if the gap is not before its home cell, in cyclic order.
             if (cell.wrapping_sub(home_cell) & mask) >= (cell.wrapping_sub(gap) & mask) {
-                self.cells[gap] = Some(next);
+                self.cells[gap] = Some(next_index);
                 gap = cell;
             }
         }

@@ -68,7 +68,7 @@ fn each_member_is_probed_once_per_round_and_new_ones_within_two() {
     for id in 2..=20 {
         table.insert(&record(id, 1), State::Alive, 0, &mut rng);
     }
-    while table.unprobed != 0 {
+    while table.unprobed_count != 0 {
         table.next_to_probe(&mut rng);
     }
     for _ in 0..5 {
