@@ -116,7 +116,7 @@ impl Rules {
     }
 
     /// Returns whether `next` has the current name of this binary and a version that it supports.
-    pub(crate) fn leads_to(&self, next: &RulesInForce) -> bool {
+    pub(crate) fn can_activate(&self, next: &RulesInForce) -> bool {
         self.name == next.name && self.check(next).is_ok()
     }
 
@@ -127,9 +127,9 @@ impl Rules {
         active: Option<&RulesInForce>,
         members: &[Option<&Rules>],
         is_new_cluster: bool,
-    ) -> Next {
+    ) -> NextVersion {
         if !self.is_ahead_of(active) {
-            return Next::None;
+            return NextVersion::None;
         }
         let oldest_common_version =
             members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
@@ -141,18 +141,18 @@ impl Rules {
             Some(active) => active.version + 1,
         };
         let next = RulesInForce::new(&*self.name, version);
-        let is_ready = members.iter().all(|rules| rules.is_some_and(|rules| rules.leads_to(&next)));
-        if is_ready { Next::Ready(next) } else { Next::Waits(next) }
+        let is_ready = members.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
+        if is_ready { NextVersion::Ready(next) } else { NextVersion::Unsupported(next) }
     }
 }
 
 /// The next version for a leader to activate.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Next {
+pub(crate) enum NextVersion {
     /// The latest version of the leader's binary is active, or the state machine has no name.
     None,
     /// Not all members are known to support the next one.
-    Waits(RulesInForce),
+    Unsupported(RulesInForce),
     /// All members support the next one.
     Ready(RulesInForce),
 }
@@ -260,11 +260,11 @@ mod tests {
         let new = Rules::new("store", 1..=3);
         let in_force = store(1);
         let next = |members: &[Option<&Rules>]| new.next(Some(&in_force), members, false);
-        assert_eq!(next(&[Some(&new), Some(&new)]), Next::Ready(store(2)));
-        assert_eq!(next(&[Some(&new), Some(&old)]), Next::Waits(store(2)));
-        assert_eq!(next(&[Some(&new), None]), Next::Waits(store(2)));
-        assert_eq!(old.next(Some(&in_force), &[Some(&new), Some(&old)], false), Next::None);
-        assert_eq!(Rules::default().next(None, &[], true), Next::None);
+        assert_eq!(next(&[Some(&new), Some(&new)]), NextVersion::Ready(store(2)));
+        assert_eq!(next(&[Some(&new), Some(&old)]), NextVersion::Unsupported(store(2)));
+        assert_eq!(next(&[Some(&new), None]), NextVersion::Unsupported(store(2)));
+        assert_eq!(old.next(Some(&in_force), &[Some(&new), Some(&old)], false), NextVersion::None);
+        assert_eq!(Rules::default().next(None, &[], true), NextVersion::None);
     }
 
     #[test]
@@ -272,12 +272,12 @@ mod tests {
         let early = Rules::new("store", 1..=3);
         let late = Rules::new("store", 2..=3);
         let next = |members: &[Option<&Rules>], is_new_cluster| early.next(None, members, is_new_cluster);
-        assert_eq!(next(&[Some(&early), Some(&late)], true), Next::Ready(store(2)));
+        assert_eq!(next(&[Some(&early), Some(&late)], true), NextVersion::Ready(store(2)));
         let other = Rules::new("store", 1..=1);
-        assert_eq!(next(&[Some(&other), Some(&late)], true), Next::Waits(store(2)));
+        assert_eq!(next(&[Some(&other), Some(&late)], true), NextVersion::Unsupported(store(2)));
         assert_eq!(
             next(&[Some(&early)], false),
-            Next::Ready(store(1)),
+            NextVersion::Ready(store(1)),
             "earlier commands were executed by version 1"
         );
     }
@@ -291,11 +291,11 @@ mod tests {
         assert!(old.is_same_machine(&new) && new.is_same_machine(&old));
         assert_eq!(
             new.next(Some(&in_force), &[Some(&new), Some(&old)], false),
-            Next::Waits(RulesInForce::new("shop", 2))
+            NextVersion::Unsupported(RulesInForce::new("shop", 2))
         );
         assert_eq!(
             new.next(Some(&in_force), &[Some(&new)], false),
-            Next::Ready(RulesInForce::new("shop", 2))
+            NextVersion::Ready(RulesInForce::new("shop", 2))
         );
         assert!(!old.is_same_machine(&Rules::new("store", 1..=2)));
         assert!(old.is_same_machine(&Rules::default()));

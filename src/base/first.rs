@@ -5,7 +5,7 @@ use core::pin::Pin;
 use core::task::Poll;
 
 /// Waits until one of the futures is ready, removes it, and returns its output. Earlier ones come first.
-pub(crate) async fn first_of<F: Future + ?Sized>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
+pub(crate) async fn take_first_ready<F: Future + ?Sized>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
     poll_fn(|context| {
         for index in 0..futures.len() {
             if let Poll::Ready(output) = futures[index].as_mut().poll(context) {

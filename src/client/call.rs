@@ -195,7 +195,7 @@ pub struct Call {
     deadline: Instant,
     first_attempt_at: Option<Instant>,
     /// Time at which the last attempt began.
-    sent: Instant,
+    attempt_started_at: Instant,
 }
 
 impl Call {
@@ -216,7 +216,7 @@ impl Call {
             has_command,
             deadline: until,
             first_attempt_at: None,
-            sent: Instant::ORIGIN,
+            attempt_started_at: Instant::ORIGIN,
         }
     }
 
@@ -230,7 +230,7 @@ impl Call {
             return Err(self.final_error());
         }
         self.first_attempt_at.get_or_insert(now);
-        self.sent = now;
+        self.attempt_started_at = now;
         let local_address = if self.may_use_local { nodes.local(now) } else { None };
         self.may_use_local = false;
         self.was_local = local_address.is_some();
@@ -311,7 +311,7 @@ impl Call {
 
     /// Makes the next answer count as that of the earlier attempt which began at `started_at`.
     pub(super) fn resume_attempt(&mut self, started_at: Instant) {
-        self.sent = started_at;
+        self.attempt_started_at = started_at;
     }
 
     /// Makes the next attempts avoid the node of a failed one.
@@ -426,8 +426,8 @@ impl Call {
     }
 
     /// Returns the time at which the last attempt began.
-    pub(crate) fn sent(&self) -> Instant {
-        self.sent
+    pub(crate) fn attempt_started_at(&self) -> Instant {
+        self.attempt_started_at
     }
 
     /// Returns the deadline of the request.

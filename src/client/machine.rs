@@ -168,7 +168,7 @@ struct PendingRequest {
 struct SilentAttempt {
     number: u64,
     to: PeerName,
-    sent: Instant,
+    attempt_started_at: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -342,7 +342,7 @@ impl ClientMachine {
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
             Some(silent) => {
                 pending.sent_to = None;
-                pending.call.resume_attempt(silent.sent);
+                pending.call.resume_attempt(silent.attempt_started_at);
                 Some(silent.to.clone())
             }
             None if pending.attempt == attempt => pending.sent_to.take(),
@@ -375,7 +375,7 @@ impl ClientMachine {
                 RequestKind::Standalone(Request::Propose(Proposal::Open { lifetime })),
                 Ok(Reply::Opened { session }),
             ) => {
-                let lease_time = LeaseTime::new(*lifetime, pending.call.sent());
+                let lease_time = LeaseTime::new(*lifetime, pending.call.attempt_started_at());
                 let session_state = Session {
                     numbers: Numbers::new(session, lease_time),
                     waiting_request_ids: VecDeque::new(),
@@ -477,7 +477,7 @@ impl Machine for ClientMachine {
                 pending.silent_attempts.push(SilentAttempt {
                     number: pending.attempt,
                     to: to.clone(),
-                    sent: pending.call.sent(),
+                    attempt_started_at: pending.call.attempt_started_at(),
                 });
                 self.end_attempt(id, &to, Err(Failure::Lost("no answer in time".to_owned())));
             } else {

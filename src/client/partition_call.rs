@@ -95,7 +95,7 @@ impl PartitionCall {
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
         let remaining = self.deadline.saturating_since(now);
         if remaining <= self.remaining_time_min {
-            return Err(self.timed_out(self.attempts.describe_failure()));
+            return Err(self.timeout_error(self.attempts.describe_failure()));
         }
         self.remaining_time_min = RETRY_TIME_MIN;
         self.attempt_started_at = now;
@@ -103,7 +103,7 @@ impl PartitionCall {
     }
 
     /// Returns the outcome at the deadline.
-    pub(crate) fn timed_out(&self, reason: String) -> Unanswered {
+    pub(crate) fn timeout_error(&self, reason: String) -> Unanswered {
         if self.attempts.may_have_happened {
             Unanswered::Unknown(reason)
         } else {
@@ -124,7 +124,7 @@ impl PartitionCall {
 
     /// Returns the last failure, unless an attempt may have been carried out.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn certain_failure(&self) -> Option<String> {
+    pub(crate) fn failure_without_effect(&self) -> Option<String> {
         if self.attempts.may_have_happened { None } else { Some(self.attempts.describe_failure()) }
     }
 
@@ -136,7 +136,7 @@ impl PartitionCall {
 
     /// Returns the outcome after a final error of the client, such as a refused certificate.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn failed(&self, error: ClientError) -> Unanswered {
+    pub(crate) fn error_after_client_failure(&self, error: ClientError) -> Unanswered {
         self.final_error(Unanswered::Failed(error.into()))
     }
 

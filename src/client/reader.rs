@@ -56,13 +56,21 @@ impl Consumed {
     pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
         let mut consumed = Vec::new();
         for batch in batches.iter().filter(|batch| from < batch.end()) {
-            consumed.extend(Consumed::place(batch, records::decode(&batch.records, batch.count)?, from));
+            consumed.extend(Consumed::with_offsets(
+                batch,
+                records::decode(&batch.records, batch.count)?,
+                from,
+            ));
         }
         Ok(consumed)
     }
 
     /// Gives the decoded records of a batch their offsets, and omits those before `from`.
-    pub(crate) fn place(batch: &Batch, records: Vec<Record>, from: Offset) -> impl Iterator<Item = Consumed> {
+    pub(crate) fn with_offsets(
+        batch: &Batch,
+        records: Vec<Record>,
+        from: Offset,
+    ) -> impl Iterator<Item = Consumed> {
         let time = if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
         let with_offset = move |(record, index)| Consumed { offset: batch.first.plus(index), record, time };
         records.into_iter().zip(0..).map(with_offset).filter(move |consumed| consumed.offset >= from)

@@ -116,19 +116,19 @@ impl Numbers {
         call: &Call,
     ) -> Result<Option<Reply>, ClientError> {
         if number == Ticket::END && matches!(reply, Reply::Done { .. } | Reply::Expired) {
-            self.finish();
+            self.mark_finished();
             return Ok(Some(reply));
         }
         if let Reply::Done { answer, .. } = &reply {
             self.highest_answered = self.highest_answered.max(number);
             self.longest_answer_bytes = self.longest_answer_bytes.max(answer.len());
-            self.time.record_renewal(call.sent(), now);
+            self.time.record_renewal(call.attempt_started_at(), now);
         }
         if reply != Reply::Expired {
             return Ok(Some(reply));
         }
         if number == Numbers::RENEWAL || self.pending_retry == Some(number) {
-            self.finish();
+            self.mark_finished();
             return Err(ClientError::SessionExpired);
         }
         if !call.may_have_happened() {
@@ -150,7 +150,7 @@ impl Numbers {
     }
 
     /// Records that the session has ended, or will.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn mark_finished(&mut self) {
         self.is_finished = true;
         self.time.mark_lost();
     }

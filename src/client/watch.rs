@@ -32,7 +32,7 @@ impl WatchPosition {
     /// Returns [`ClientError::Refused`] if the changes are not in the history, and [`ClientError::Answer`] if the
     /// answer cannot be decoded. The position is unchanged.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
-        self.check(applied)?;
+        self.check_known_at(applied)?;
         let changes = match decode::<Changes>(answer) {
             Ok(changes) => changes,
             // The history had begun when the watch did, so the cluster was restored from a backup before that.
@@ -47,7 +47,7 @@ impl WatchPosition {
 
     /// Checks that a node which has applied the log up to `applied` can know the position. If not, the position is of
     /// another log, because each query sees everything that was answered before.
-    pub(crate) fn check(&self, applied: LogIndex) -> Result<(), ClientError> {
+    pub(crate) fn check_known_at(&self, applied: LogIndex) -> Result<(), ClientError> {
         let compacted = Compacted { after: self.after, kept: applied };
         if self.after > applied { Err(Refusal::from(compacted).into()) } else { Ok(()) }
     }

@@ -71,7 +71,7 @@ pub(crate) enum Origin {
 pub(crate) struct GenerationInfo {
     pub(crate) generation: Generation,
     pub(crate) origin: Origin,
-    pub(crate) loss: Option<ForcedRecovery>,
+    pub(crate) forced_recovery: Option<ForcedRecovery>,
 }
 
 /// The nodes that the last recovery or restore has left behind.
@@ -82,7 +82,7 @@ pub(crate) struct ForcedRecovery {
     /// Cluster time of the recovery.
     at: ClusterTime,
     /// The other members at that time, with their addresses.
-    pub(crate) former: SortedMap<NodeId, PeerName>,
+    pub(crate) former_members: SortedMap<NodeId, PeerName>,
     /// Highest ID that the lost log may have assigned, if the cluster assigns IDs itself.
     pub(crate) last_assigned: Option<NodeId>,
 }
@@ -181,12 +181,12 @@ impl Coexistence {
     }
 
     /// Iterates over the members that have run beside a generation.
-    pub(crate) fn beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn members_beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
         static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
         self.0.get(&generation).unwrap_or(&NO_MEMBERS).iter().copied()
     }
 
-    pub(crate) fn note(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
+    pub(crate) fn record(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
         if self.0.len() >= GENERATIONS_MAX && !self.0.contains_key(&generation) {
             self.0.pop_first();
         }
@@ -201,7 +201,7 @@ impl GenerationInfo {
         GenerationInfo {
             generation: Generation { seconds: seconds.unwrap_or_default(), nonce: 0 },
             origin: if seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
-            loss: None,
+            forced_recovery: None,
         }
     }
 
@@ -223,11 +223,11 @@ impl ForcedRecovery {
         last_assigned: Option<NodeId>,
     ) -> ForcedRecovery {
         if let Some(earlier_recovery) = earlier_recovery {
-            let excess_count = earlier_recovery.former.len().saturating_sub(MEMBERS_MAX);
-            former_members.extend(earlier_recovery.former.into_iter().skip(excess_count));
+            let excess_count = earlier_recovery.former_members.len().saturating_sub(MEMBERS_MAX);
+            former_members.extend(earlier_recovery.former_members.into_iter().skip(excess_count));
         }
         former_members.remove(&survivor);
-        ForcedRecovery { survivor, at, former: former_members, last_assigned }
+        ForcedRecovery { survivor, at, former_members, last_assigned }
     }
 
     /// Returns the addresses at which `node` looks for former members.
@@ -238,7 +238,7 @@ impl ForcedRecovery {
     ) -> impl Iterator<Item = &PeerName> {
         let is_searching = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
         let addresses: Vec<&PeerName> =
-            if is_searching { self.former.values().collect() } else { Vec::new() };
+            if is_searching { self.former_members.values().collect() } else { Vec::new() };
         addresses.into_iter()
     }
 }

@@ -19,7 +19,7 @@ impl ClusterTime {
     }
 
     /// Returns the first time at which `elapsed` has passed since bootstrap.
-    pub(crate) fn reaching(elapsed: Duration) -> ClusterTime {
+    pub(crate) fn at_or_after(elapsed: Duration) -> ClusterTime {
         ClusterTime(saturating_u64(elapsed.as_nanos().div_ceil(1_000_000)))
     }
 

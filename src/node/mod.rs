@@ -112,7 +112,6 @@ pub(crate) use self::interface::{
     job::JobWork, maintenance::IDLE_TIME, store_guard::StoreGuard, store_task::StoreOperation,
 };
 pub use self::parts::image::Image;
-use self::parts::node_core;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;

@@ -82,6 +82,7 @@ pub(crate) struct Shortage {
     /// Bytes that must be deleted before the store accepts records again.
     pub(crate) missing_bytes: u64,
     /// Bytes that Raft entries may take, if the store knows that.
+    #[serde(rename = "room_for_entries")]
     pub(crate) space_for_entries: Option<u64>,
 }
 

@@ -63,7 +63,7 @@ impl Stored {
 
     /// Uses the data directory of the node, unless the application has named another one.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn default_to(&self, data_dir: &Path) {
+    pub(crate) fn set_default_directory(&self, data_dir: &Path) {
         let directory = FolderDirectory(SystemFolder::of_others(data_dir));
         let is_user_directory = false;
         self.handle().set_directory(Box::new(directory), is_user_directory);

@@ -113,7 +113,7 @@ pub(super) fn is_bad_block(error: &io::Error) -> bool {
 }
 
 /// Converts an error of a directory.
-pub(crate) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
+pub(crate) fn folder_error<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
     StorageError::Failed { place: folder.place(), reason: error.to_string() }
 }
 

@@ -24,7 +24,7 @@
 use std::io;
 
 use super::backup::check_restored;
-use super::folder::{Bytes as _, Folder, failed};
+use super::folder::{Bytes as _, Folder, folder_error};
 use super::segments::{SegmentStorage, is_store_file};
 use super::{Storage as _, StorageError};
 use crate::formation::FormationState;
@@ -50,7 +50,7 @@ pub fn open_or_quarantine<F: Folder>(
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
 ) -> Result<(SegmentStorage<F>, Durable), StorageError> {
     check_restored(folder)?;
-    let list_names = || folder.list().map_err(|error| failed(folder, &error));
+    let list_names = || folder.list().map_err(|error| folder_error(folder, &error));
     if list_names()?.iter().any(|name| name == IN_PROGRESS_MARKER) {
         quarantine_store(folder)?;
     }
@@ -77,7 +77,7 @@ pub fn open_or_quarantine<F: Folder>(
 ///
 /// [`StorageError::Failed`] if the directory cannot be listed.
 pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
-    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let names = folder.list().map_err(|error| folder_error(folder, &error))?;
     Ok(names.iter().any(|name| name == IN_PROGRESS_MARKER))
 }
 
@@ -88,7 +88,7 @@ pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError>
 /// [`StorageError::Failed`] if a file operation fails. Once the quarantine has begun, the next call of
 /// [`open_or_quarantine`] finishes it.
 pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    rename_all(folder).map_err(|error| failed(folder, &error))
+    rename_all(folder).map_err(|error| folder_error(folder, &error))
 }
 
 fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {

@@ -19,7 +19,7 @@ pub(super) const GROUP_KINDS: [&str; 2] = ["group", "position"];
 pub(super) const DESCRIPTIONS_PREFIX: &str = "rivven/program/";
 
 /// Returns the prefix of the keys of a queue.
-pub(crate) fn queue(kind: &str, name: &str) -> String {
+pub(crate) fn queue_prefix(kind: &str, name: &str) -> String {
     format!("{SYSTEM_PREFIX}{kind}/{}/{name}/", name.len())
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn unescape(name: &str) -> String {
 }
 
 /// Returns the prefix of one kind of keys of all groups that a grant matches.
-pub(crate) fn groups(kind: &str, grant: &Grant) -> String {
+pub(crate) fn groups_prefix(kind: &str, grant: &Grant) -> String {
     let terminator = if grant.is_exact { "/" } else { "" };
     format!("{SYSTEM_PREFIX}{kind}/{}{terminator}", escape(&grant.prefix))
 }

@@ -56,7 +56,7 @@ pub(crate) struct Verified {
     /// Whether the state was restored from a snapshot of the same version in another encoding.
     pub(crate) is_converted: bool,
     /// For a custom encoding, a hash of the value that ignores the order within collections.
-    pub(crate) content: Option<u64>,
+    pub(crate) content_hash: Option<u64>,
 }
 
 /// The encodings that a binary can exchange for each other without a new version.

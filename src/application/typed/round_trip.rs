@@ -35,7 +35,7 @@ pub(super) fn check<T: Replicated>(
         Encoding::Custom
     };
     let content_hash = (encoding == Encoding::Custom).then(|| digest::hash_value(&decoded));
-    let verified = Verified { encoding, content: content_hash, ..Verified::default() };
+    let verified = Verified { encoding, content_hash, ..Verified::default() };
     if reencoded == snapshot {
         return Ok(verified);
     }

@@ -287,9 +287,9 @@ fn sales() -> Sales {
 #[test]
 fn round_trip_accepts_any_format_in_which_the_value_survives() {
     assert_eq!(sales().total.to_string(), "99.94999999999999", "serde_json parses floats exactly");
-    let content = verify(sales()).unwrap().content;
-    assert_eq!(verify(sales()).unwrap().content, content);
-    assert_ne!(verify(Sales { total: 1.into(), ..sales() }).unwrap().content, content);
+    let content = verify(sales()).unwrap().content_hash;
+    assert_eq!(verify(sales()).unwrap().content_hash, content);
+    assert_ne!(verify(Sales { total: 1.into(), ..sales() }).unwrap().content_hash, content);
     assert!(verify(Sales { is_rounded: true, ..sales() }).unwrap_err().0.contains("floats"));
     assert!(verify(Sales { forgotten: 1, rates: Rates::new(), ..sales() }).is_err());
 }

@@ -73,7 +73,7 @@ impl Queue {
             Queue::Barrier => "barrier",
             Queue::Service => "service",
         };
-        kv::system::queue(kind, name)
+        kv::system::queue_prefix(kind, name)
     }
 
     /// Returns the kind and the name of the queue to which a key belongs.
@@ -202,7 +202,7 @@ impl Place {
         let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
         let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
         let state = State::Reading(Scan::of(kv::Range::prefix(prefix.clone())));
-        let marker_key = Bytes::from(kv::system::queue("opened", name));
+        let marker_key = Bytes::from(kv::system::queue_prefix("opened", name));
         Place {
             prefix,
             key,

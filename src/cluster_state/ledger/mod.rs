@@ -63,7 +63,7 @@ pub struct ClusterState {
     id: Option<ClusterId>,
     policy: Policy,
     /// The current generation and how it began, from feature level 6 on.
-    descent: Option<GenerationInfo>,
+    generation_info: Option<GenerationInfo>,
     /// Later generations that have run at the same time as this one (split brain).
     coexistence: Coexistence,
     /// Number of virtual nodes on the hash ring, unless it is the default.
@@ -110,16 +110,16 @@ impl ClusterState {
     /// Returns the lineage of the cluster, or `None` below feature level 6.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        Some(Lineage::new(self.id?, self.descent.as_ref()?.generation))
+        Some(Lineage::new(self.id?, self.generation_info.as_ref()?.generation))
     }
 
-    pub(crate) fn descent(&self) -> Option<&GenerationInfo> {
-        self.descent.as_ref()
+    pub(crate) fn generation_info(&self) -> Option<&GenerationInfo> {
+        self.generation_info.as_ref()
     }
 
     /// Returns the record of the last forced recovery or restore, if there was one.
-    pub(crate) fn loss(&self) -> Option<&ForcedRecovery> {
-        self.descent.as_ref()?.loss.as_ref()
+    pub(crate) fn forced_recovery(&self) -> Option<&ForcedRecovery> {
+        self.generation_info.as_ref()?.forced_recovery.as_ref()
     }
 
     pub(crate) fn coexistence(&self) -> &Coexistence {
@@ -217,9 +217,9 @@ impl ClusterState {
                 self.id.get_or_insert(*id);
             } else if let Call::Control(ControlEntry::BeginLineage(id)) = call {
                 self.id.get_or_insert(*id);
-                self.descent.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
+                self.generation_info.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
             } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = call {
-                self.coexistence.note(*generation, members.iter().copied());
+                self.coexistence.record(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call {
                 if level < SIZED_RINGS {
                     self.virtual_nodes.get_or_insert(*virtual_nodes);
@@ -277,28 +277,31 @@ impl ClusterState {
         if self.id.is_some() && succession.new_id.is_some() {
             self.id = succession.new_id;
         }
-        let Some(earlier_generation) = self.descent.take() else { return };
+        let Some(earlier_generation) = self.generation_info.take() else { return };
         let generation = earlier_generation.next_generation(at, succession, nonce);
         let assigns_ids = self.enrollment != Enrollment::default()
             || earlier_generation
-                .loss
+                .forced_recovery
                 .as_ref()
                 .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         let last_assigned = if assigns_ids { last_id_before(at).max(self.enrollment.last) } else { None };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut forced_recovery = ForcedRecovery::new(
-            earlier_generation.loss,
+            earlier_generation.forced_recovery,
             survivor,
             self.time(),
             former_members,
             last_assigned,
         );
         if succession.new_id.is_some() {
-            forced_recovery.former.clear();
+            forced_recovery.former_members.clear();
         }
-        self.descent =
-            Some(GenerationInfo { generation, origin: succession.origin, loss: Some(forced_recovery) });
+        self.generation_info = Some(GenerationInfo {
+            generation,
+            origin: succession.origin,
+            forced_recovery: Some(forced_recovery),
+        });
         self.coexistence = Coexistence::default();
     }
 
@@ -335,8 +338,8 @@ impl ClusterState {
     }
 
     /// Assigns all partitions to the node that has copies of them. [`keep_only`](Self::keep_only) must follow.
-    pub(crate) fn adopt(&mut self, copies: &Copies) {
-        self.metadata.adopt(copies);
+    pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
+        self.metadata.adopt_copies(copies);
     }
 
     /// Encodes the cluster state, followed by the state of the state machine.
@@ -346,7 +349,7 @@ impl ClusterState {
             enrollment: &self.enrollment,
             id: self.id,
             policy: &self.policy,
-            descent: self.descent.as_ref(),
+            generation_info: self.generation_info.as_ref(),
             coexistence: &self.coexistence,
             virtual_nodes: self.virtual_nodes,
         };
@@ -363,7 +366,7 @@ impl ClusterState {
 
     /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
     /// The copy shares large parts with the original.
-    pub(crate) fn snapshot_later(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
+    pub(crate) fn deferred_snapshot(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
         let sessions = self.sessions.clone();
         let directory = self.directory.clone();
         let rules = self.rules.clone();
@@ -371,7 +374,7 @@ impl ClusterState {
         let enrollment = self.enrollment.clone();
         let id = self.id;
         let policy = self.policy.clone();
-        let generation_info = self.descent.clone();
+        let generation_info = self.generation_info.clone();
         let coexistence = self.coexistence.clone();
         let virtual_nodes = self.virtual_nodes;
         move |state| {
@@ -380,7 +383,7 @@ impl ClusterState {
                 enrollment: &enrollment,
                 id,
                 policy: &policy,
-                descent: generation_info.as_ref(),
+                generation_info: generation_info.as_ref(),
                 coexistence: &coexistence,
                 virtual_nodes,
             };
@@ -416,7 +419,7 @@ impl ClusterState {
             enrollment,
             id,
             policy,
-            descent: generation_info,
+            generation_info,
             coexistence,
             virtual_nodes,
         };
@@ -481,7 +484,7 @@ fn undecodable(error: codec::CodecError) -> RestoreError {
 }
 
 /// Encodes a copy of the metadata, as [`ClusterState::metadata_snapshot`] does.
-pub(crate) fn write_metadata(metadata: Shared) -> Bytes {
+pub(crate) fn encode_metadata(metadata: Shared) -> Bytes {
     Bytes::from(codec::encode(&metadata.into_writable()))
 }
 
@@ -491,7 +494,7 @@ struct OptionalParts<'a> {
     enrollment: &'a Enrollment,
     id: Option<ClusterId>,
     policy: &'a Policy,
-    descent: Option<&'a GenerationInfo>,
+    generation_info: Option<&'a GenerationInfo>,
     coexistence: &'a Coexistence,
     virtual_nodes: Option<u32>,
 }
@@ -504,7 +507,7 @@ fn encode_snapshot(
     optional_parts: OptionalParts<'_>,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
-    let OptionalParts { enrollment, id, policy, descent: generation_info, coexistence, virtual_nodes } =
+    let OptionalParts { enrollment, id, policy, generation_info, coexistence, virtual_nodes } =
         optional_parts;
     let mut bytes = vec![0; LENGTH_BYTES];
     if let Some(rules) = rules {
@@ -580,7 +583,7 @@ mod tests {
         for frozen in
             [Frozen::new(|| state), Frozen::appending(move |bytes| bytes.extend_from_slice(&appended))]
         {
-            assert_eq!(ledger.snapshot_later()(frozen), snapshot);
+            assert_eq!(ledger.deferred_snapshot()(frozen), snapshot);
         }
         let (mut restored, state) = ClusterState::restore(&snapshot).unwrap();
         assert_eq!((&restored, state), (&ledger, &b"state"[..]));
@@ -690,8 +693,7 @@ mod tests {
         let [original, copy] = [7, 8].map(ClusterId::new);
         for (new_id, id, searched) in [(None, original, 1), (Some(copy), copy, 0)] {
             let generation_info = Some(GenerationInfo::starting_at(LogIndex::new(2)));
-            let mut state =
-                ClusterState { id: Some(original), descent: generation_info, ..ClusterState::default() };
+            let mut state = ClusterState { id: Some(original), generation_info, ..ClusterState::default() };
             let listing = Listing { address: "node2:1".parse().unwrap(), token: Token::new(7), votes: true };
             state.directory.list(lost, listing);
             let after = Generation::default();
@@ -699,7 +701,10 @@ mod tests {
             let succession = Succession { origin: Origin::Restore, new_id, after, members };
             state.begin_generation(LogIndex::new(9), survivor, &succession, 0);
             assert_eq!(state.id(), Some(id));
-            assert_eq!(state.loss().unwrap().addresses_to_dial(survivor, state.time()).count(), searched);
+            assert_eq!(
+                state.forced_recovery().unwrap().addresses_to_dial(survivor, state.time()).count(),
+                searched
+            );
         }
     }
 }

@@ -214,15 +214,15 @@ pub(crate) struct Source {
 
 impl Source {
     /// Records what a request is, before the node takes it.
-    pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
+    pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> AuditedRequest {
         let Description { text, logging } = describe(request);
-        Audited { source: Arc::clone(self), request: text, logging, topics: None }
+        AuditedRequest { source: Arc::clone(self), request: text, logging, topics: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
     #[cfg(feature = "quic-base")]
     pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
-        Audited {
+        AuditedRequest {
             source: self,
             request: "connect".into(),
             logging: ResultLogging::RefusalsOnly,
@@ -233,7 +233,7 @@ impl Source {
 }
 
 /// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.
-pub(crate) struct Audited {
+pub(crate) struct AuditedRequest {
     source: Arc<Source>,
     request: Cow<'static, str>,
     logging: ResultLogging,
@@ -251,7 +251,7 @@ enum ResultLogging {
     PolicyChange,
 }
 
-impl Audited {
+impl AuditedRequest {
     /// Returns the request for the names of topics that the node must get before this one, and the receiver of the names.
     pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
         if self.logging == ResultLogging::RefusalsOnly {
@@ -287,7 +287,7 @@ impl Audited {
     }
 }
 
-impl Drop for Audited {
+impl Drop for AuditedRequest {
     fn drop(&mut self) {
         if self.logging != ResultLogging::RefusalsOnly {
             self.write(EventKind::Privileged, Ok("unknown"));

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use tokio::time::timeout;
 
 use super::interface::{Completion, Disk, PendingInput};
-use crate::base::first::first_of;
+use crate::base::first::take_first_ready;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::driver::executor::STOP_TIMEOUT;
@@ -43,10 +43,10 @@ impl<D: Disk> Workers for DiskWorkers<D> {
                 let result = self.disk.upkeep(task);
                 self.jobs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
             }
-            StoreOperation::CheckRoom if self.disk.regains_room() => {
+            StoreOperation::CheckFreeSpace if self.disk.regains_room() => {
                 self.ready_results.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
             }
-            StoreOperation::CheckRoom | StoreOperation::Tidy => {}
+            StoreOperation::CheckFreeSpace | StoreOperation::Tidy => {}
             StoreOperation::Finish => self.jobs.clear(),
         }
     }
@@ -72,7 +72,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             tokio::select! {
                 biased;
                 completion = next_completion => into_input(completion).into(),
-                input = first_of(jobs) => input.into(),
+                input = take_first_ready(jobs) => input.into(),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The values that a state machine has returned, in a [flight recording](crate::flight).
 //!
-//! A [`Said`] is one such value. It has only three variants, and the call that the replay is making decides what the next one means. [`Tap`] writes them, and
+//! A [`Said`] is one such value. It has only three variants, and the call that the replay is making decides what the next one means. [`ResultCapture`] writes them, and
 //! [`Playback`] has the matching method for each.
 
 use core::cell::{Cell, RefCell};
@@ -16,9 +16,9 @@ use crate::node::Said;
 
 /// Copies the values until the recorder takes them.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Tap(RefCell<Option<Vec<Said>>>);
+pub(in crate::node) struct ResultCapture(RefCell<Option<Vec<Said>>>);
 
-impl Tap {
+impl ResultCapture {
     /// Begins to copy. Until then, the other methods do nothing.
     pub(in crate::node) fn start(&self) {
         self.0.borrow_mut().get_or_insert_default();

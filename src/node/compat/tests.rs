@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::envelope::{self, Tagged};
 use super::extension::Extension;
 use super::lineage::MessageWithLineage;
-use super::said::{Playback, Tap};
+use super::said::{Playback, ResultCapture};
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
 use crate::application::state_machine::stored::{Report, Round};
@@ -440,7 +440,7 @@ fn only_a_stale_query_carries_a_change_of_access() {
 
 #[test]
 fn playback_repeats_the_panic_of_a_restore() {
-    let tap = Tap::default();
+    let tap = ResultCapture::default();
     tap.start();
     tap.restore_panicked("broken");
     let playback = Playback::new(tap.take().into());

@@ -27,7 +27,7 @@ impl Context {
         Fitness {
             obstacle,
             lag,
-            last_delay: self.election_timeout() * UNKNOWN_DELAY_FACTOR,
+            delay_min: self.election_timeout() * UNKNOWN_DELAY_FACTOR,
             ..Fitness::default()
         }
     }

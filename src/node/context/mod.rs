@@ -82,7 +82,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Bytes of the state on disk that were sent to other nodes.
     pub(super) state_bytes_sent: u64,
     /// Next deadline of the state machine.
-    pub(super) timer: Option<ClusterTime>,
+    pub(super) state_machine_deadline: Option<ClusterTime>,
     pub(super) gate: Gate,
     pub(super) links: Links,
     pub(super) reports: Reports,
@@ -129,7 +129,7 @@ impl<R, J> Context<R, J> {
             lacks_state: self.lacks_state,
             database: self.database.clone(),
             state_bytes_sent: self.state_bytes_sent,
-            timer: self.timer,
+            state_machine_deadline: self.state_machine_deadline,
             gate: self.gate.clone(),
             links: self.links.clone(),
             reports: self.reports.clone(),
@@ -174,7 +174,7 @@ impl Context {
             lacks_state: false,
             database: DatabaseStatus::default(),
             state_bytes_sent: 0,
-            timer: None,
+            state_machine_deadline: None,
             gate: Gate::start(boot),
             links,
             reports: Reports::default(),
@@ -240,12 +240,12 @@ impl Context {
         let is_removed = |membership: &raft::Membership| {
             membership.removed().contains(&node) && !membership.contains(node)
         };
-        self.membership().is_some_and(is_removed) || self.may_be_lost(node)
+        self.membership().is_some_and(is_removed) || self.may_be_assigned_in_lost_log(node)
     }
 
     /// Checks whether a log that a recovery or restore has lost may have assigned this ID.
-    pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
-        let Some(recovery) = self.cluster_state.loss() else { return false };
+    pub(super) fn may_be_assigned_in_lost_log(&self, node: NodeId) -> bool {
+        let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
         let may_be_assigned = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
         may_be_assigned && self.membership().is_some_and(|membership| !membership.has_known(node))
     }
@@ -273,7 +273,7 @@ impl Context {
     }
 
     /// Checks that this node is the leader.
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.soft_state().is_some_and(|soft_state| soft_state.role == Role::Leader)
     }
 

@@ -85,7 +85,7 @@ impl Context {
 
     /// Checks that a message that depends on no write leaves at once.
     pub(in crate::node) fn can_send(&self) -> bool {
-        self.gate.is_open() && !self.is_disk_stalled()
+        self.gate.is_boot_durable() && !self.is_disk_stalled()
     }
 
     /// Returns the ID of a request from this process to another node.
@@ -93,7 +93,7 @@ impl Context {
         CallId { node: self.config.id, boot: self.boot, number }
     }
 
-    pub(in crate::node) fn event(&mut self, event: Event) {
+    pub(in crate::node) fn emit_event(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 
@@ -131,7 +131,7 @@ impl Context {
     }
 
     /// Returns whether an entry that is not applied yet may create this topic. The ID of a topic is the index of that entry.
-    pub(in crate::node) fn may_create(&self, topic: TopicId) -> bool {
+    pub(in crate::node) fn may_create_topic(&self, topic: TopicId) -> bool {
         let unapplied_indexes = self.applied.value() + 1..=self.last_index().value();
         unapplied_indexes.contains(&topic.value())
     }

@@ -82,13 +82,13 @@ impl Context {
             let is_seed = self.config.peers.contains(*address);
             (is_other_cluster, is_not_in_directory, is_seed)
         };
-        self.links.leading_to(node).min_by_key(rank).cloned()
+        self.links.addresses_in_any_cluster(node).min_by_key(rank).cloned()
     }
 
     /// Returns the state of the links, except those to former members that do not answer.
     pub(in crate::node) fn peer_status(&self) -> Vec<PeerStatus> {
         let mut peers = self.links.status();
-        let was_recovered = self.cluster_state.loss().is_some();
+        let was_recovered = self.cluster_state.forced_recovery().is_some();
         if was_recovered {
             let needed_addresses = self.needed_addresses();
             peers.retain(|peer| {
@@ -101,9 +101,9 @@ impl Context {
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
         self.links.set_misdirected(self.misdirected_addresses(), self.now);
-        self.links.set_hints_needed(!self.is_connected_to_all_members(), self.now);
+        self.links.set_seeds_needed(!self.is_connected_to_all_members(), self.now);
         let mut addresses = self.needed_addresses();
-        if let Some(recovery) = self.cluster_state.loss() {
+        if let Some(recovery) = self.cluster_state.forced_recovery() {
             let former_member_addresses =
                 recovery.addresses_to_dial(self.config.id, self.cluster_state.time());
             addresses
@@ -116,7 +116,7 @@ impl Context {
     pub(in crate::node) fn needed_addresses(&self) -> BTreeSet<PeerName> {
         let mut addresses: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
         addresses.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
-        if self.links.dials_hints() && !self.has_restored_independent_cluster() {
+        if self.links.dials_seeds() && !self.has_restored_independent_cluster() {
             addresses.extend(self.config.peers.iter().cloned());
         }
         // A node dials itself only to verify that its advertised address leads to it.
@@ -131,9 +131,9 @@ impl Context {
     /// Returns whether this node has restored a backup as an independent cluster. Its seeds then belong to the original cluster.
     fn has_restored_independent_cluster(&self) -> bool {
         let is_restored =
-            self.cluster_state.descent().is_some_and(|lineage| lineage.origin == Origin::Restore);
-        let Some(recovery) = self.cluster_state.loss() else { return false };
-        let is_independent = recovery.former.is_empty();
+            self.cluster_state.generation_info().is_some_and(|lineage| lineage.origin == Origin::Restore);
+        let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
+        let is_independent = recovery.former_members.is_empty();
         is_restored && is_independent && recovery.survivor == self.config.id
     }
 
@@ -161,7 +161,7 @@ impl Context {
         let member_addresses =
             self.other_members().filter_map(|member| self.misdirected_member_address(member));
         let temporary_addresses =
-            self.links.temporary().filter_map(|peer| self.misdirected_temporary_address(peer));
+            self.links.temporary_peer_ids().filter_map(|peer| self.misdirected_temporary_address(peer));
         member_addresses.chain(temporary_addresses).collect()
     }
 
@@ -177,8 +177,10 @@ impl Context {
         }
         // A temporary peer may be a node of another cluster with the member's ID.
         let temporary_address = self.links.temporary_address(member);
-        let is_connected_elsewhere =
-            self.links.reaching(member).any(|connected_address| Some(connected_address) != temporary_address);
+        let is_connected_elsewhere = self
+            .links
+            .addresses_in_cluster(member)
+            .any(|connected_address| Some(connected_address) != temporary_address);
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 
@@ -212,7 +214,7 @@ impl Context {
         if owns_address && !self.was_removed(answering_node) {
             return None;
         }
-        let is_connected_elsewhere = self.links.leading_to(peer).next().is_some();
+        let is_connected_elsewhere = self.links.addresses_in_any_cluster(peer).next().is_some();
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 

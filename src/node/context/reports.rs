@@ -14,7 +14,7 @@ pub(in crate::node) struct Reports {
     /// The earliest `throttling_until` of all peers. Each step reads it.
     first_throttling_expiry: Option<Instant>,
     /// Commit index at the last review of the leadership. A follower whose log reaches this index is caught up.
-    pub(in crate::node) caught_up_at: LogIndex,
+    pub(in crate::node) caught_up_index: LogIndex,
 }
 
 /// The reports of one member. Each field has a lifetime of its own.

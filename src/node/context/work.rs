@@ -4,7 +4,7 @@ use core::fmt;
 use std::sync::{Arc, Mutex};
 
 use crate::base::primitives::lock;
-use crate::cluster_state::ledger::write_metadata;
+use crate::cluster_state::ledger::encode_metadata;
 use crate::node::protocol::job::{JobId, JobResult};
 use crate::partition::controller::{Repairs, Search};
 use crate::partition::metadata::Shared;
@@ -50,7 +50,7 @@ impl Work {
         match self {
             Work::Plan(job, search) => JobResult::RepairsFound { job, repairs: search.run() },
             Work::Metadata(job, metadata) => {
-                JobResult::MetadataEncoded { job, metadata: Some(write_metadata(*metadata)) }
+                JobResult::MetadataEncoded { job, metadata: Some(encode_metadata(*metadata)) }
             }
             Work::StateMachine(work) | Work::OnCopy(work) => {
                 let run = lock(&work.run).take();

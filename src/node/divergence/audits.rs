@@ -93,7 +93,7 @@ impl Audits {
         self.encoded_bytes = bytes;
         self.command_bytes = 0;
         if self.is_near_limit(cx) {
-            cx.event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
+            cx.emit_event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
         }
     }
 
@@ -194,7 +194,7 @@ impl Audits {
     }
 
     /// Returns the index of the last audit and this node's hash there, unless the log has a leader's hash for that audit.
-    pub(in crate::node) fn unpublished(&self) -> Option<(LogIndex, u64)> {
+    pub(in crate::node) fn unpublished_hash(&self) -> Option<(LogIndex, u64)> {
         let audit = self.last_audit?;
         if audit.leader_claim.is_some() || audit.is_outdated {
             return None;
@@ -215,7 +215,7 @@ impl Audits {
 impl Part for Audits {
     /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        if !self.is_audit_needed || !cx.leads() || cx.metadata().feature_level() < AUDITS {
+        if !self.is_audit_needed || !cx.is_leader() || cx.metadata().feature_level() < AUDITS {
             return None;
         }
         let headroom_bytes = near_limit_bytes(cx).saturating_sub(self.encoded_bytes);
@@ -267,9 +267,9 @@ mod tests {
             is_outdated: false,
         };
         let mut audits = Audits { last_audit: Some(audit), ..Audits::default() };
-        assert_eq!(audits.unpublished(), Some((BIRTH.index, 7)));
+        assert_eq!(audits.unpublished_hash(), Some((BIRTH.index, 7)));
         audits.handle_restored(&mut start(formed(), Instant::ORIGIN).core.cx);
-        assert_eq!(audits.unpublished(), None);
+        assert_eq!(audits.unpublished_hash(), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::application::state_machine::{
 };
 use crate::base::id::LogIndex;
 use crate::cluster_state::ledger::{ClusterState, Effect};
-use crate::node::compat::said::Tap;
+use crate::node::compat::said::ResultCapture;
 use crate::node::context::work::Work;
 use crate::node::protocol::job::JobResult;
 
@@ -45,7 +45,7 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// Whether a snapshot has replaced the state since then, so that any key may have changed.
     is_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
-    pub(in crate::node) tap: Tap,
+    pub(in crate::node) capture: ResultCapture,
     /// Whether a call whose panic the node does not catch has not returned yet.
     pub(in crate::node) is_in_call: Cell<bool>,
     pub(in crate::node) slot: T,
@@ -69,7 +69,7 @@ impl<T> Host<T> {
             local_task: None,
             has_changed: false,
             is_replaced: false,
-            tap: Tap::default(),
+            capture: ResultCapture::default(),
             is_in_call: Cell::new(false),
             slot,
         }
@@ -108,7 +108,7 @@ impl Host<dyn Slot + '_> {
                 Err(Denial::new(format!("the authorizer of the state machine panicked: {panic}")))
             }),
         };
-        self.tap.verdict(&verdict);
+        self.capture.verdict(&verdict);
         verdict
     }
 
@@ -184,8 +184,8 @@ impl Host<dyn Slot + '_> {
         let precomputed = self.results.change_results.pop_front();
         let result = precomputed.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
         match &result {
-            Ok(answer) => self.tap.answer(answer),
-            Err(error) => self.tap.failure(&error.message),
+            Ok(answer) => self.capture.answer(answer),
+            Err(error) => self.capture.failure(&error.message),
         }
         result
     }
@@ -200,8 +200,8 @@ impl Host<dyn Slot + '_> {
         let progress =
             self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched_after));
         match &progress.deadline {
-            Ok(deadline) => self.tap.deadline(*deadline),
-            Err(error) => self.tap.failure(&error.message),
+            Ok(deadline) => self.capture.deadline(*deadline),
+            Err(error) => self.capture.failure(&error.message),
         }
         Some(progress)
     }
@@ -209,7 +209,7 @@ impl Host<dyn Slot + '_> {
     /// Returns the waiting queries that a change releases: those that `find_released` returns, except in a replay.
     pub(in crate::node) fn released(&self, find_released: impl FnOnce() -> Vec<u64>) -> Vec<u64> {
         let query_numbers = self.slot.replay().map_or_else(find_released, Replay::released);
-        self.tap.released(&query_numbers);
+        self.capture.released(&query_numbers);
         query_numbers
     }
 
@@ -222,17 +222,17 @@ impl Host<dyn Slot + '_> {
         let precomputed = self.results.query_outcomes.pop_front();
         let outcome = precomputed.unwrap_or_else(|| calls::query(self.get(), context, query, services));
         match &outcome {
-            QueryOutcome::Answer(answer) => self.tap.answer(answer),
-            QueryOutcome::Waits(_) => self.tap.waiting_query(),
-            QueryOutcome::Later(_) => self.tap.frozen_query(),
-            QueryOutcome::Panicked(error) => self.tap.failure(&error.message),
+            QueryOutcome::Answer(answer) => self.capture.answer(answer),
+            QueryOutcome::Waits(_) => self.capture.waiting_query(),
+            QueryOutcome::Later(_) => self.capture.frozen_query(),
+            QueryOutcome::Panicked(error) => self.capture.failure(&error.message),
         }
         outcome
     }
 
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
         let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.get(), command));
-        self.tap.grows(grows);
+        self.capture.grows(grows);
         grows
     }
 
@@ -252,7 +252,7 @@ impl Host<dyn Slot + '_> {
             (None, None) => calls::hash_state(self.get(), hash_options),
         };
         let state_hash = hash_outcome.hash.clone().unwrap_or_default();
-        self.tap
+        self.capture
             .hashes(Hashes { answers: *answers_hash, state: state_hash }, hash_outcome.hash.as_ref().err());
         hash_outcome
     }
@@ -274,7 +274,7 @@ impl Host<dyn Slot + '_> {
             None => self.get().snapshot(),
         };
         self.is_in_call.set(false);
-        self.tap.initial_state(&state);
+        self.capture.initial_state(&state);
         state
     }
 
@@ -306,9 +306,9 @@ impl Host<dyn Slot + '_> {
         self.has_changed = failure.is_none();
         self.is_replaced = failure.is_none();
         match failure {
-            None => self.tap.restored(None),
-            Some(RestoreFailure::Error(error)) => self.tap.restored(Some(error)),
-            Some(RestoreFailure::Panic(panic)) => self.tap.restore_panicked(&panic.message),
+            None => self.capture.restored(None),
+            Some(RestoreFailure::Error(error)) => self.capture.restored(Some(error)),
+            Some(RestoreFailure::Panic(panic)) => self.capture.restore_panicked(&panic.message),
         }
     }
 }

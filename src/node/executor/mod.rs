@@ -167,7 +167,7 @@ impl Executor {
     }
 
     /// Returns whether the log may advance, as long as the state of the state machine stays the same.
-    pub(super) fn allows_bypass(&self) -> bool {
+    pub(super) fn may_apply_without_task(&self) -> bool {
         self.next.is_none() && matches!(self.kind(), None | Some(TaskKind::ReadOnly(_)))
     }
 
@@ -233,7 +233,7 @@ impl Executor {
     }
 
     /// Returns the number for the job of the next frozen copy.
-    pub(super) fn next_frozen(&mut self) -> JobId {
+    pub(super) fn allocate_frozen_job_id(&mut self) -> JobId {
         self.last_frozen_job += 1;
         JobId::new(self.last_frozen_job)
     }
@@ -295,7 +295,7 @@ impl Executor {
     /// Returns the time at which this follower tells its leader that it is behind.
     fn next_notification_at(&self, cx: &Context) -> Option<Instant> {
         let since = self.backlog_since(cx)?;
-        if cx.leader().is_none() || cx.leads() {
+        if cx.leader().is_none() || cx.is_leader() {
             return None;
         }
         Some(self.next_notification_at.max(since + cx.election_timeout()))
@@ -318,7 +318,7 @@ impl Part for Executor {
             running.next_report_at = cx.now + REPORT_INTERVAL;
             let applied = cx.applied;
             let duration = cx.now.saturating_since(running.started_at);
-            cx.event(Event::StateMachineBusy { applied, duration });
+            cx.emit_event(Event::StateMachineBusy { applied, duration });
         }
         if self.next_notification_at(cx).is_some_and(|due_at| due_at <= cx.now)
             && let Some(leader) = cx.leader()

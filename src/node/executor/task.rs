@@ -23,7 +23,7 @@ const CALLS_MAX: usize = 2048;
 )]
 pub(in crate::node) enum ExecutorTask {
     /// Applies entries. `watched_after` is the index before them, if the keys that they change are wanted.
-    Apply { dry_run: DryRun, entries: Vec<Entry>, watched: Option<LogIndex> },
+    Apply { dry_run: DryRun, entries: Vec<Entry>, watched_after: Option<LogIndex> },
     /// Answers read-only calls, until the answers have `bytes_max` bytes.
     ReadOnly {
         read_only_calls: Vec<ReadOnlyCall>,
@@ -65,7 +65,7 @@ impl ExecutorTask {
         should_continue: &mut dyn FnMut() -> bool,
     ) -> usize {
         match self {
-            ExecutorTask::Apply { dry_run, entries, watched: watched_after } => {
+            ExecutorTask::Apply { dry_run, entries, watched_after } => {
                 let entry_count =
                     apply(machine, dry_run, &entries, &mut results.change_results, should_continue);
                 if results.change_results.back().is_some_and(Result::is_ok) {

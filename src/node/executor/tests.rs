@@ -555,7 +555,7 @@ fn apply_in_one_task(machine: &mut Text, proposals: Vec<Bytes>) -> usize {
     let (cluster_state, _) = ClusterState::restore(&formed_at(SESSIONS_END).snapshot.unwrap().state).unwrap();
     let positions = (3..).map(|index| Position { index: LogIndex::new(index), ..BIRTH });
     let entries = positions.zip(proposals).map(|(at, proposal)| Entry::of_command(at, proposal)).collect();
-    let task = ExecutorTask::Apply { dry_run: cluster_state.dry_run(), entries, watched: None };
+    let task = ExecutorTask::Apply { dry_run: cluster_state.dry_run(), entries, watched_after: None };
     task.run(machine, &mut Results::default(), &mut || true)
 }
 

@@ -321,7 +321,7 @@ impl Gate {
     }
 
     /// Checks whether the boot number is durable, so that messages may leave.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_boot_durable(&self) -> bool {
         self.last_durable_batch.is_some()
     }
 

@@ -171,10 +171,10 @@ impl Diagnosis {
         for ended_problem in
             self.problems.drain(..).filter(|problem| !current_keys.contains(&problem_key(problem)))
         {
-            cx.event(Event::ProblemEnded(ended_problem));
+            cx.emit_event(Event::ProblemEnded(ended_problem));
         }
         for new_problem in problems.iter().filter(|problem| !previous_keys.contains(&problem_key(problem))) {
-            cx.event(Event::Problem(new_problem.clone()));
+            cx.emit_event(Event::Problem(new_problem.clone()));
         }
         self.problems = problems;
     }
@@ -198,9 +198,12 @@ impl Diagnosis {
     }
 
     fn observe_peers(&mut self, cx: &mut Context) {
-        let connected_nodes = cx.links.reached();
-        let mut peers: BTreeSet<NodeId> =
-            cx.other_members().chain(cx.links.temporary()).chain(connected_nodes.iter().copied()).collect();
+        let connected_nodes = cx.links.connected_nodes();
+        let mut peers: BTreeSet<NodeId> = cx
+            .other_members()
+            .chain(cx.links.temporary_peer_ids())
+            .chain(connected_nodes.iter().copied())
+            .collect();
         peers.retain(|node| *node != cx.config.id && !cx.was_removed(*node));
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
@@ -219,7 +222,7 @@ impl Diagnosis {
                 send_probe(cx, node);
             }
         }
-        if cx.leads() {
+        if cx.is_leader() {
             self.observe_followers(cx);
         }
     }

@@ -4,8 +4,8 @@ use crate::application::state_machine::StateGap;
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
-use crate::node::node_core::Core;
 use crate::node::partitions::heartbeat::has_left_partitions;
+use crate::node::parts::node_core::Core;
 use crate::node::parts::state::State;
 use crate::node::requests::full_disk;
 use crate::node::{Halt, Health, MachineStatus, NotReady, RaftStatus, Stats, Status};
@@ -84,13 +84,13 @@ impl Core<'_> {
     /// Returns whether a graceful shutdown is complete.
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
-        let State { forwards, leaving, proposals, tracker, .. } = &self.state;
+        let State { forwards, leaving, proposals, member_tracker: tracker, .. } = &self.state;
         if leaving.since.is_none() {
             return false;
         }
         let has_answered_all = proposals.in_flight() == 0 && forwards.waiting() == 0;
         let has_left_groups = has_left_partitions(cx) && has_left_gossip(cx);
-        let must_hand_over = || cx.leads() && tracker.successor(cx, None).is_some();
+        let must_hand_over = || cx.is_leader() && tracker.successor(cx, None).is_some();
         has_answered_all && has_left_groups && self.state.lease_timer.is_durable(cx) && !must_hand_over()
     }
 

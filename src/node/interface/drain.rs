@@ -225,7 +225,7 @@ impl Duties {
         }
         if self.next_space_check_at(node).is_some_and(|deadline| deadline <= now) {
             self.next_space_check_at = now + SPACE_CHECK_INTERVAL;
-            return Some(self.store_output(StoreOperation::CheckRoom));
+            return Some(self.store_output(StoreOperation::CheckFreeSpace));
         }
         if self.maintenance.deadline().is_some_and(|deadline| deadline <= now) {
             return Some(self.store_output(StoreOperation::Tidy));

@@ -42,7 +42,7 @@ impl<S: StateMachine> Node<S> {
     /// Checks whether the state may have changed since the nodes last compared it.
     #[cfg(feature = "quic-base")]
     pub(crate) fn awaits_comparison(&self) -> bool {
-        self.core().state.comparison.is_due
+        self.core().state.comparison.is_mark_due
     }
 
     /// Returns the number of open sessions, as of the last entry that this node has applied.
@@ -88,7 +88,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the nodes to which this node has a connection, and this node itself.
     #[cfg(feature = "quic-base")]
     pub(crate) fn connected_nodes(&self) -> std::collections::BTreeSet<crate::base::id::NodeId> {
-        self.core.cx.links.reached().into_iter().chain([self.core.cx.config.id]).collect()
+        self.core.cx.links.connected_nodes().into_iter().chain([self.core.cx.config.id]).collect()
     }
 
     /// Returns whether this node is the leader and has committed an entry in its term.
@@ -142,7 +142,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
-        if self.core.cx.gate.is_open() { self.lineage() } else { None }
+        if self.core.cx.gate.is_boot_durable() { self.lineage() } else { None }
     }
 
     /// Returns the role, term and leader, or `None` until the node belongs to a cluster.
@@ -213,7 +213,7 @@ impl<S: StateMachine> Node<S> {
     /// Iterates over the states of the snapshots in memory: the latest one, and those being saved or sent.
     pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &bytes::Bytes> {
         let snapshots = self.core.cx.snapshot.iter().chain(self.core.state.snapshots.saving());
-        snapshots.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.states())
+        snapshots.map(|snapshot| &snapshot.state).chain(self.core.state.transfers.outgoing_states())
     }
 }
 
@@ -239,13 +239,13 @@ impl<S> Node<S> {
 
     /// Starts capturing the state machine's return values for the flight recorder: see [`take_said`](Node::take_said).
     pub fn overhear(&self) {
-        self.core.host.tap.start();
+        self.core.host.capture.start();
     }
 
     /// Takes the state machine's return values since the last call, in order.
     #[must_use]
     pub fn take_said(&self) -> Vec<Said> {
-        self.core.host.tap.take()
+        self.core.host.capture.take()
     }
 
     /// Returns whether a call into the state machine is in progress.

@@ -197,7 +197,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Call this after each [`NodeOutput::Settled`], or never: the node keeps these facts only after the first call.
     pub fn drain_timings(&mut self, mut report: impl FnMut(RequestTiming)) {
         let state = &mut self.node.core_mut().state;
-        for id in state.waiting_queries.drain_new() {
+        for id in state.waiting_queries.take_new_request_ids() {
             report(RequestTiming::QueryWaits(id));
         }
         if let Some(replicas) = &mut state.replica_host.replicas {

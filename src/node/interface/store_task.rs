@@ -35,7 +35,7 @@ pub(crate) enum StoreOperation {
     Save(Snapshot),
     Upkeep(Upkeep),
     /// Checks whether a full disk has free space again.
-    CheckRoom,
+    CheckFreeSpace,
     /// Does one step of maintenance.
     Tidy,
     Finish,
@@ -113,7 +113,7 @@ impl StoreTask {
                 *is_tidy = Some(false);
                 Some(Input::upkeep_done(origin.node, result))
             }
-            StoreOperation::CheckRoom => {
+            StoreOperation::CheckFreeSpace => {
                 let has_free_space = storage.regains_room();
                 // The time only goes into the ID of the input.
                 has_free_space.then(|| compat::input::room_is_back(origin.node, Instant::ORIGIN))

@@ -50,7 +50,7 @@ impl Leaving {
         let closed_at = *self.closed_at.get_or_insert(cx.now);
         let is_done_with_commands = proposals.in_flight() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
         if is_done_with_commands
-            && cx.leads()
+            && cx.is_leader()
             && let Some(successor) = tracker.successor(cx, None)
         {
             cx.handle_raft(raft::Input::HandOver(successor));

@@ -99,12 +99,12 @@ impl Links {
 
     /// Returns the address at which `node` is connected.
     pub(in crate::node) fn connected_address_of(&self, node: NodeId) -> Option<&PeerName> {
-        self.reaching(node).next()
+        self.addresses_in_cluster(node).next()
     }
 
     /// Returns all addresses at which `node` is connected.
-    pub(in crate::node) fn reaching(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.leading_to(node).filter(|name| !self.is_foreign(name))
+    pub(in crate::node) fn addresses_in_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+        self.addresses_in_any_cluster(node).filter(|name| !self.is_foreign(name))
     }
 
     /// Checks that `node` is connected at this address.
@@ -113,7 +113,7 @@ impl Links {
     }
 
     /// Returns all addresses at which a node of any cluster is connected with this ID.
-    pub(in crate::node) fn leading_to(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+    pub(in crate::node) fn addresses_in_any_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
         self.by_address
             .iter()
             .filter(move |(_, link)| link.state == LinkState::Up { node })
@@ -158,7 +158,7 @@ impl Links {
     }
 
     /// Returns the nodes that are connected.
-    pub(in crate::node) fn reached(&self) -> BTreeSet<NodeId> {
+    pub(in crate::node) fn connected_nodes(&self) -> BTreeSet<NodeId> {
         self.connected().filter(|name| !self.is_foreign(name)).filter_map(|name| self.node_at(name)).collect()
     }
 
@@ -192,7 +192,7 @@ impl Links {
         }
     }
 
-    pub(in crate::node) fn temporary(&self) -> impl Iterator<Item = NodeId> {
+    pub(in crate::node) fn temporary_peer_ids(&self) -> impl Iterator<Item = NodeId> {
         self.temporary_peers.keys().copied()
     }
 
@@ -204,11 +204,11 @@ impl Links {
         self.temporary_peers.values().map(|peer| &peer.address)
     }
 
-    pub(in crate::node) fn dials_hints(&self) -> bool {
+    pub(in crate::node) fn dials_seeds(&self) -> bool {
         self.seed_dialing != SeedDialing::Unused
     }
 
-    pub(in crate::node) fn set_hints_needed(&mut self, is_needed: bool, now: Instant) {
+    pub(in crate::node) fn set_seeds_needed(&mut self, is_needed: bool, now: Instant) {
         if is_needed {
             self.seed_dialing = SeedDialing::Needed;
         } else if self.seed_dialing == SeedDialing::Needed {

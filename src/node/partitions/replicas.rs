@@ -106,7 +106,7 @@ impl ReplicaHost {
     }
 
     /// Checks whether replicas have more work than fits into one turn.
-    pub(in crate::node) fn has_more(&self) -> bool {
+    pub(in crate::node) fn has_more_work(&self) -> bool {
         self.replicas
             .as_ref()
             .is_some_and(|replicas| !self.changed_partitions.is_empty() || replicas.has_touched())
@@ -413,7 +413,7 @@ fn lacks_id(cx: &Context) -> bool {
     // From the level `LINEAGE` on, the lineage supplies the ID.
     cx.cluster_state.id().is_none()
         && (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level())
-        && cx.leads()
+        && cx.is_leader()
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.

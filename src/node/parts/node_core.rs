@@ -77,7 +77,7 @@ impl Core<'_> {
     /// Reports the halt, unless its reason has yet to become durable.
     pub(in crate::node) fn report_halt(&mut self) {
         if let Some(reason) = self.halted().cloned() {
-            self.cx.event(Event::Halted { reason });
+            self.cx.emit_event(Event::Halted { reason });
         }
     }
 
@@ -134,7 +134,7 @@ impl Core<'_> {
             Incoming::JobDone(result) => self.handle_job_result(result),
         }
         self.route_soft_state(soft_state_before);
-        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
+        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
     }
 
     pub(in crate::node) fn fire_timers(&mut self, now: Instant) {
@@ -159,17 +159,17 @@ impl Core<'_> {
             return;
         }
         if let Some(replicas) = &self.state.replica_host.replicas {
-            self.state.readiness.watch_copies(&self.cx, replicas.copied_total());
+            self.state.readiness.track_copy_progress(&self.cx, replicas.copied_total());
         }
         if self.state.diagnosis.is_due(&self.cx) {
             let readiness = self.readiness();
             let other_problems =
-                [self.state.lineages.problem(&self.cx), self.state.tracker.problem(&self.cx)];
+                [self.state.lineages.problem(&self.cx), self.state.member_tracker.problem(&self.cx)];
             self.state.diagnosis.review(&mut self.cx, readiness, other_problems.into_iter().flatten());
         }
         self.consider_snapshot();
         self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
-        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
+        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
     }
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
@@ -203,7 +203,7 @@ impl Core<'_> {
             .jobs
             .background
             .pop_front()
-            .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers))
+            .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.metadata_watchers))
             .or_else(|| self.state.controller_host.take_search(&self.cx))
     }
 
@@ -211,7 +211,8 @@ impl Core<'_> {
         if self.halted.is_some() {
             return None;
         }
-        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more() || self.may_repeat_query() {
+        if self.cx.replies.waiting() > 0 || self.state.replica_host.has_more_work() || self.may_repeat_query()
+        {
             return Some(self.cx.now);
         }
         let raft_deadline = self.cx.raft.as_ref().and_then(Raft::deadline);

@@ -56,11 +56,11 @@ pub(in crate::node) struct State {
     pub(in crate::node) other_clusters: OtherClusters,
     pub(in crate::node) lineages: Lineages,
     pub(in crate::node) sightings: Sightings,
-    pub(in crate::node) tracker: MemberTracker,
+    pub(in crate::node) member_tracker: MemberTracker,
     pub(in crate::node) gossip: GossipState,
     pub(in crate::node) heartbeat: HeartbeatTimer,
     pub(in crate::node) controller_host: ControllerHost,
-    pub(in crate::node) watchers: MetadataWatchers,
+    pub(in crate::node) metadata_watchers: MetadataWatchers,
     pub(in crate::node) lease_timer: LeaseTimer,
     pub(in crate::node) registrations: Registrations,
     pub(in crate::node) binary_versions: BinaryVersions,
@@ -85,8 +85,9 @@ pub(in crate::node) struct State {
 macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
-            time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings tracker
-            gossip heartbeat controller_host watchers lease_timer registrations binary_versions comparison audits verdict executor snapshots state_transfer exports
+            time_keeper proposals reads waiting_queries forwards transfers join other_clusters lineages sightings
+            member_tracker gossip heartbeat controller_host metadata_watchers lease_timer registrations
+            binary_versions comparison audits verdict executor snapshots state_transfer exports
             replica_host repair space metadata_cache readiness diagnosis leadership leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{

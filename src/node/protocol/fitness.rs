@@ -23,7 +23,7 @@ pub(crate) struct Fitness {
     /// Time that its disk needs for one write.
     pub(crate) sync_time: Duration,
     /// Lower bound of [`Fitness::delay`]. For a while after a node has resigned (its *probation*), this is the delay for which it resigned.
-    pub(crate) last_delay: Duration,
+    pub(crate) delay_min: Duration,
     /// The operator's priority, or 0 during its probation, and while it misses a member that the leader reaches.
     pub(crate) priority: u8,
 }
@@ -36,7 +36,7 @@ impl Fitness {
         }
         // The command waits for the write in flight, and then for its own.
         let write_time = self.sync_time.saturating_mul(2);
-        self.apply_time(queued_commands).saturating_add(write_time).max(self.last_delay)
+        self.apply_time(queued_commands).saturating_add(write_time).max(self.delay_min)
     }
 
     /// Returns what makes this node a poor leader for this many queued commands.
@@ -64,10 +64,15 @@ impl Fitness {
     }
 
     /// Returns whether this voter could take over from a leader without having to give the leadership back for its speed.
-    pub(crate) fn is_match_for(&self, leader: &Fitness, timing: &Timing, queued_commands: usize) -> bool {
+    pub(crate) fn could_keep_leadership_from(
+        &self,
+        leader: &Fitness,
+        timing: &Timing,
+        queued_commands: usize,
+    ) -> bool {
         let leader_without_priority = Fitness { priority: 0, ..*leader };
         let is_outranked = leader_without_priority.outranks(self, timing, queued_commands);
-        let is_on_probation = !self.last_delay.is_zero();
+        let is_on_probation = !self.delay_min.is_zero();
         self.obstacle.is_none() && !is_on_probation && !is_outranked
     }
 

@@ -53,7 +53,7 @@ pub(super) fn last_unmarked_index(entries: &[Entry]) -> Option<LogIndex> {
     entries.iter().rfind(|entry| !is_mark(entry)).map(|entry| entry.at.index)
 }
 
-pub(in crate::node) fn of_stop(stop: &Superseded) -> Bytes {
+pub(in crate::node) fn encode_stop(stop: &Superseded) -> Bytes {
     encode(STOP, stop)
 }
 

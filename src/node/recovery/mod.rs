@@ -345,14 +345,14 @@ pub(super) fn complete(
             apply_all(&mut cluster_state, &[entry], state_machine)?;
         }
         // Such rows have also seen a later cluster time, which must stay monotonic.
-        cluster_state.advance_to(ClusterTime::reaching(database.time()));
+        cluster_state.advance_to(ClusterTime::at_or_after(database.time()));
         let context = state_machine::Context {
             time: cluster_state.time().elapsed(),
             version: cluster_state.version(),
             ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
         };
         if let Some(rows) = database.adopt_rows(&context).map_err(DatabaseError::from)? {
-            cx.event(Event::DatabaseAdopted { rows, snapshot: snapshot.at.index });
+            cx.emit_event(Event::DatabaseAdopted { rows, snapshot: snapshot.at.index });
         }
     }
     adopt_copies(&mut cluster_state, &entries);

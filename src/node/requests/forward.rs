@@ -72,7 +72,7 @@ struct ReceivedCalls {
 
 impl Forwards {
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
-    pub(in crate::node) fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
+    pub(in crate::node) fn record_received_call(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
         if self.received_term != term {
             self.received_term = term;
             self.received_calls = SortedMap::new();
@@ -254,8 +254,13 @@ mod tests {
     fn a_rebuilt_node_with_a_lower_boot_number_can_forward() {
         let mut forwards = Forwards::default();
         let node = NodeId::new(2).unwrap();
-        let mut is_new =
-            |boot| forwards.is_new(Term::new(3), node, CallId { node, boot: BootId::new(boot), number: 1 });
+        let mut is_new = |boot| {
+            forwards.record_received_call(
+                Term::new(3),
+                node,
+                CallId { node, boot: BootId::new(boot), number: 1 },
+            )
+        };
         assert!(is_new(7 << 59) && is_new(5 << 59) && is_new((5 << 59) + 1));
         assert!(
             !is_new(7 << 59) && !is_new(5 << 59) && !is_new((5 << 59) + 1),

@@ -122,11 +122,11 @@ fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
     let (Command::StartReassignment { partition, epoch, .. }
     | Command::CancelReassignment { partition, epoch }) = command
     else {
-        return topic_of(command).is_some_and(|topic| cx.may_create(topic));
+        return topic_of(command).is_some_and(|topic| cx.may_create_topic(topic));
     };
     match cx.metadata().partition(*partition) {
         Some(record) => record.epoch < *epoch,
-        None => cx.may_create(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
+        None => cx.may_create_topic(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
     }
 }
 

@@ -248,7 +248,7 @@ impl Part for Proposals {
         cx.reports.expire_throttling(cx.now);
         if self.successor_deadline.is_some_and(|deadline| deadline <= cx.now) {
             self.successor_deadline = None;
-            if !cx.leads() {
+            if !cx.is_leader() {
                 self.abandon_uncertain(cx);
             }
         }

@@ -37,7 +37,7 @@ impl Core<'_> {
         let replaced_from = match &persist.snapshot {
             Some(snapshot) => Some(snapshot.at.index),
             // A leader only appends.
-            None if cx.leads() => None,
+            None if cx.is_leader() => None,
             None => persist.entries.first().map(|first_entry| first_entry.at.index),
         };
         if let Some(from_index) = replaced_from {
@@ -85,7 +85,7 @@ impl Core<'_> {
     /// Checks that this node can append an entry that needs a feature level.
     fn admit_change(&mut self, level: u16) -> Result<(), Reply> {
         let cx = &mut self.cx;
-        if !cx.leads() {
+        if !cx.is_leader() {
             return Err(cx.reject(cx.not_leader()));
         }
         let has_level = if level == ACCESS_CONTROL {
@@ -108,7 +108,9 @@ impl Core<'_> {
 
     pub(super) fn handle_access_query(&mut self, id: RequestId, sender: &Arc<Sender>, query: AccessQuery) {
         match query {
-            AccessQuery::Sessions(..) if !self.cx.leads() => self.cx.reject_request(id, self.cx.not_leader()),
+            AccessQuery::Sessions(..) if !self.cx.is_leader() => {
+                self.cx.reject_request(id, self.cx.not_leader())
+            }
             AccessQuery::OwnGrants | AccessQuery::Sessions(..) => {
                 self.queue_linearizable_read(id, ReadRequest::Access(Arc::clone(sender), query));
             }

@@ -114,22 +114,22 @@ impl Core<'_> {
                 self.state.comparison.schedule_mark(&self.cx);
                 self.state.snapshots.retry_soon_if_full(self.cx.now);
                 // A leader has counted the command when it admitted it.
-                if !self.cx.leads() {
+                if !self.cx.is_leader() {
                     self.state.snapshots.charge(position.index, entry.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
             Applied::Listed(node, ..) => {
                 self.state.join.update_links_and_announcements(&mut self.cx);
-                if self.cx.leads()
+                if self.cx.is_leader()
                     && let Some(conflict) = self.cx.cluster_state.directory().conflict_of(*node)
                 {
-                    self.cx.event(Event::AddressConflict(conflict));
+                    self.cx.emit_event(Event::AddressConflict(conflict));
                 }
             }
             Applied::Metadata(ordered) => {
                 let metadata = self.cx.cluster_state.metadata();
-                self.cx.count_work(metadata.examined(
+                self.cx.count_work(metadata.examined_partition_count(
                     &ordered.answer,
                     &ordered.deltas,
                     partition_count_before,
@@ -148,7 +148,7 @@ impl Core<'_> {
             return;
         }
         let deltas = ordered.deltas.clone();
-        self.cx.event(Event::Metadata { at: ordered.at.index, deltas });
+        self.cx.emit_event(Event::Metadata { at: ordered.at.index, deltas });
         self.halt_if_outdated();
     }
 
@@ -170,10 +170,10 @@ impl Core<'_> {
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
     pub(super) fn propagate_changes(&mut self, after: LogIndex) {
-        let watched_after = self.state.waiting_queries.watched(after);
+        let watched_after = self.state.waiting_queries.watched_after(after);
         let Some(progress) = self.host.progress(watched_after) else { return };
         match progress.deadline {
-            Ok(deadline) => self.cx.timer = deadline.map(ClusterTime::reaching),
+            Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
         if let Some(after) = watched_after {
@@ -188,7 +188,8 @@ impl Core<'_> {
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
         let progress = self.host.progress(None);
         let deadline = progress.unwrap_or_else(|| calls::progress(self.host.get(), None)).deadline;
-        self.cx.timer = deadline.map_err(|error| self.describe_failure(error))?.map(ClusterTime::reaching);
+        self.cx.state_machine_deadline =
+            deadline.map_err(|error| self.describe_failure(error))?.map(ClusterTime::at_or_after);
         Ok(())
     }
 
@@ -228,9 +229,9 @@ impl Core<'_> {
                 }
                 self.report_audit();
             }
-            ControlEntry::Enroll(_) => state.tracker.plan_review(cx),
+            ControlEntry::Enroll(_) => state.member_tracker.plan_review(cx),
             ControlEntry::Access(_) => cx.access.applied(cx.applied),
-            ControlEntry::EndSessions(_) => cx.access.termination_applied(cx.applied),
+            ControlEntry::EndSessions(_) => cx.access.on_termination_applied(cx.applied),
             ControlEntry::SetFactor(change) => self.on_factor_change(change),
             ControlEntry::Identify(_)
             | ControlEntry::BeginLineage(_)
@@ -281,7 +282,7 @@ impl Core<'_> {
     ///
     /// A new leader thus completes the audit of its predecessor. The next one may be far off, and an idle cluster has none.
     pub(super) fn publish_audit(&mut self) {
-        if let Some((index, hash)) = self.state.audits.unpublished() {
+        if let Some((index, hash)) = self.state.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
             publish(&mut self.cx, &self.state.binary_versions, index, hashes);
         }

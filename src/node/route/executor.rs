@@ -123,7 +123,7 @@ impl Core<'_> {
     fn answer_renewals(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
-        if !is_slow || !cx.leads() || cx.metadata().feature_level() < EARLY_RENEWALS {
+        if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < EARLY_RENEWALS {
             return;
         }
         let Some(raft) = &cx.raft else { return };
@@ -141,8 +141,9 @@ impl Core<'_> {
     /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
     /// whether it did.
     pub(super) fn bypass_executor(&mut self) -> bool {
-        let may_bypass =
-            self.cx.driver.runs_executor && !self.cx.lacks_state && self.state.executor.allows_bypass();
+        let may_bypass = self.cx.driver.runs_executor
+            && !self.cx.lacks_state
+            && self.state.executor.may_apply_without_task();
         if !may_bypass || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
             return false;
         }
@@ -165,7 +166,7 @@ impl Core<'_> {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: split_at_timers(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
-                watched: self.state.waiting_queries.watched(self.cx.applied),
+                watched_after: self.state.waiting_queries.watched_after(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
                 read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),

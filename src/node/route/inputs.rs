@@ -94,7 +94,7 @@ impl Core<'_> {
             }
             JobResult::RepairsFound { job, repairs } => state.controller_host.handle_repairs(job, repairs),
             JobResult::MetadataEncoded { job, metadata } => {
-                state.metadata_cache.handle_encoded(cx, &state.watchers, job, metadata);
+                state.metadata_cache.handle_encoded(cx, &state.metadata_watchers, job, metadata);
             }
         }
     }

@@ -14,7 +14,7 @@ impl Core<'_> {
         if self.state.leadership.is_due(&self.cx) {
             let fitness = self.measure_fitness();
             let queued_commands = self.state.proposals.throttle.len();
-            self.state.leadership.review(&mut self.cx, &self.state.tracker, fitness, queued_commands);
+            self.state.leadership.review(&mut self.cx, &self.state.member_tracker, fitness, queued_commands);
             if self.accepts_only_deletions() {
                 self.report_command_limit();
             }
@@ -28,7 +28,7 @@ impl Core<'_> {
         let database_limit = cx.database.resources.command_limit;
         let limit = [log_limit, database_limit].into_iter().flatten().min();
         if let Some(leader) = cx.leader()
-            && !cx.leads()
+            && !cx.is_leader()
             && cx.can_send()
         {
             cx.send_to(leader, PeerMessage::CommandLimit(limit));

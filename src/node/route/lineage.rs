@@ -15,7 +15,7 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match state.lineages.handle_greeting(cx, from, greeting) {
             GreetingOutcome::Nothing => {}
-            GreetingOutcome::SameLineage => state.sightings.record_running(cx, from),
+            GreetingOutcome::SameLineage => state.sightings.record_coexisting_member(cx, from),
             GreetingOutcome::LaterGeneration { answered_at } => {
                 state.sightings.record_claim(cx, from, greeting, answered_at)
             }
@@ -48,7 +48,7 @@ impl Core<'_> {
     /// Halts for a later generation. The driver learns of it when the reason is durable.
     fn halt_as_superseded(&mut self, superseded: Superseded) {
         announce_superseded(&mut self.cx, superseded.by);
-        self.cx.gate.append_final_mark(marks::of_stop(&superseded));
+        self.cx.gate.append_final_mark(marks::encode_stop(&superseded));
         self.halt(Halt::Superseded(superseded));
         self.flush();
     }

@@ -6,7 +6,7 @@ use crate::cluster_state::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};
 use crate::node::gate;
 use crate::node::membership::changes::suspend;
-use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
+use crate::node::membership::join::{JoinStep, append_member_record, handle_announce, next_join_step};
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::requests::authority::Rank;
@@ -27,7 +27,7 @@ impl Core<'_> {
         match output {
             formation::Output::Record(formation_state) => self.record_formation_state(formation_state),
             formation::Output::Send { to, message } => self.send_formation(to, message),
-            formation::Output::Refused(refusal) => self.cx.event(Event::FormationRefused(refusal)),
+            formation::Output::Refused(refusal) => self.cx.emit_event(Event::FormationRefused(refusal)),
         }
     }
 
@@ -66,12 +66,12 @@ impl Core<'_> {
                 let voters = voters.clone();
                 self.begin_consensus(self.initial_snapshot(&voters));
                 self.cx.bootstrapped_at = Some(self.cx.now);
-                self.cx.event(Event::Formed { voters: voters.voters().to_vec() });
+                self.cx.emit_event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {
                 if let Some(first_state) = self.state.snapshots.first_state.take() {
                     self.start_raft(first_state).expect("what a leader sent contradicts nothing");
-                    self.cx.event(Event::TakenIn);
+                    self.cx.emit_event(Event::TakenIn);
                 }
             }
             FormationState::Removed => self.halt(Halt::Removed),
@@ -120,26 +120,27 @@ impl Core<'_> {
         } else {
             state.binary_versions.check_joiner_binary(cx, from)
         };
-        match next_join_step(cx, &state.tracker, from, &member_record, log_state, compatibility) {
+        match next_join_step(cx, &state.member_tracker, from, &member_record, log_state, compatibility) {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
-            JoinStep::List(member_record) => record_listing(cx, from, member_record),
+            JoinStep::List(member_record) => append_member_record(cx, from, member_record),
             JoinStep::Suspend if state.join.has_proved(from, answered_challenge) => {
                 suspend(cx, from, member_record.address)
             }
             JoinStep::Suspend => return state.join.challenge(cx, from, token),
             JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                let has_begun = state.transfers.begin_first(cx, from);
+                let has_begun = state.transfers.begin_first_transfer(cx, from);
                 if !has_begun {
                     self.want_snapshot();
                 }
             }
-            JoinStep::HandOver => state.tracker.hand_over_to_best(cx),
+            JoinStep::HandOver => state.member_tracker.hand_over_to_best(cx),
         }
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
         let is_listed = self.cx.member_record(from).is_some_and(|record| record.token == token);
-        let first_snapshot_index = if is_listed { self.state.transfers.admission_of(from) } else { None };
+        let first_snapshot_index =
+            if is_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
         self.cx.notify(from, token, Notice::Noted { begins: first_snapshot_index });
     }
 
@@ -152,7 +153,7 @@ impl Core<'_> {
             }
         }
         self.state.for_each_part(|part| part.handle_membership(&mut self.cx));
-        self.cx.event(Event::Membership(membership));
+        self.cx.emit_event(Event::Membership(membership));
     }
 
     pub(super) fn handle_formation_message(&mut self, from: NodeId, message: formation::Message) {

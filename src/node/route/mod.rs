@@ -22,7 +22,7 @@ mod stored;
 use super::executor::host::ClientPayload;
 use super::health::readiness::respond_to_probe;
 use super::membership::join::is_addressed_to_this_node;
-use super::membership::lineage::{Source, may_cross};
+use super::membership::lineage::{Source, accepts_from_other_lineage};
 use super::parts::Part;
 use super::parts::node_core::Core;
 use super::requests::authority::Rank;
@@ -167,7 +167,7 @@ impl Core<'_> {
             raft::Output::Membership(membership) => self.on_membership_change(membership),
             raft::Output::Refused { from, refusal } => {
                 if refusal.is_alarming() {
-                    cx.event(Event::Alarm { from, refusal });
+                    cx.emit_event(Event::Alarm { from, refusal });
                 }
                 // A removed node may have missed the change.
                 let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
@@ -188,7 +188,7 @@ impl Core<'_> {
         }
         self.state.for_each_part(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
         self.publish_audit();
-        self.cx.event(Event::Standing(soft_state));
+        self.cx.emit_event(Event::Standing(soft_state));
     }
 
     /// Reads -> raft: asks a majority to confirm the queued reads.
@@ -223,7 +223,7 @@ impl Core<'_> {
             match output {
                 swim::Output::Event(event) => {
                     self.on_gossip_event(event);
-                    self.cx.event(Event::Gossip(event));
+                    self.cx.emit_event(Event::Gossip(event));
                 }
                 output @ (swim::Output::Datagram { .. }
                 | swim::Output::Ask { .. }
@@ -297,11 +297,11 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let source = state.lineages.source_of(cx, from, lineage, &message);
         let is_refused = match source {
-            Source::Foreign if !may_cross(cx, &message) => true,
+            Source::Foreign if !accepts_from_other_lineage(cx, &message) => true,
             // What is known about another node with its ID must not silence a member.
             Source::Own if cx.is_member(from) => false,
             Source::Own | Source::Foreign | Source::Unknown => {
-                state.other_clusters.is_from_other_cluster(cx, from, &message)
+                state.other_clusters.screen_for_other_cluster(cx, from, &message)
             }
         };
         if is_refused {
@@ -310,11 +310,11 @@ impl Core<'_> {
         if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
             // A joining node does not know the members yet.
             if cx.raft.is_some() {
-                cx.event(Event::MessageDenied { from });
+                cx.emit_event(Event::MessageDenied { from });
             }
             return;
         }
-        if state.binary_versions.is_from_other_machine(cx, from, &message) {
+        if state.binary_versions.screen_for_other_machine(cx, from, &message) {
             return;
         }
         if source != Source::Foreign {
@@ -328,7 +328,7 @@ impl Core<'_> {
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
             PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_outsider(from) => {
-                cx.event(Event::MessageDenied { from })
+                cx.emit_event(Event::MessageDenied { from })
             }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),
             PeerMessage::Announce { listing: member_record, life: log_state, proves: answered_challenge } => {
@@ -370,7 +370,7 @@ impl Core<'_> {
             PeerMessage::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
             PeerMessage::Snapshot(message) => self.handle_snapshot_message(from, message),
             PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
-            PeerMessage::ReadIndex(call) => state.reads.queue_for(cx, from, call),
+            PeerMessage::ReadIndex(call) => state.reads.queue_for_peer(cx, from, call),
             PeerMessage::ReadIndexAt { call, index } => self.handle_read_index(from, call, index),
             PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
             PeerMessage::ProbeResponse { probe, commit } => {
@@ -428,7 +428,7 @@ impl Core<'_> {
         | swim::Input::Answered { from, .. } = input
             && Rank::of(&self.cx, Caller::Node(from)) == Rank::Removed
         {
-            return self.cx.event(Event::MessageDenied { from });
+            return self.cx.emit_event(Event::MessageDenied { from });
         }
         self.state.gossip.handle(&mut self.cx, input);
     }
@@ -442,7 +442,7 @@ impl Core<'_> {
         } else if self.cx.is_disk_stalled() {
             self.cx.stats.stalled += 1;
         } else {
-            self.state.tracker.record_message(&self.cx, from);
+            self.state.member_tracker.record_message(&self.cx, from);
             self.state.time_keeper.record_message(&self.cx, from);
             if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
                 self.state.leadership.reach.record_response(&self.cx, from);

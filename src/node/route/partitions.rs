@@ -106,7 +106,8 @@ impl Core<'_> {
         if let Err(refusal) = cx.metadata().check_factor(change) {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
-            let reply = cx.reject_metadata_change(refusal, is_version_ahead || cx.may_create(change.topic));
+            let reply =
+                cx.reject_metadata_change(refusal, is_version_ahead || cx.may_create_topic(change.topic));
             return cx.reply(id, reply);
         }
         let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
@@ -118,8 +119,8 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
         cx.count_work(partition_count);
-        state.watchers.restart(cx);
+        state.metadata_watchers.restart(cx);
         state.controller_host.on_factor_change(cx);
-        cx.event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
+        cx.emit_event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

@@ -56,8 +56,8 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         match state.readiness.current_until(cx) {
             None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
-            Some(current_until) if after >= state.watchers.last_change_index() => {
-                state.watchers.watch(cx, id, after, current_until)
+            Some(current_until) if after >= state.metadata_watchers.last_change_index() => {
+                state.metadata_watchers.watch(cx, id, after, current_until)
             }
             Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after }),
         }
@@ -83,17 +83,17 @@ impl Core<'_> {
             RemoteRequest::Exchange(_, exchange) => {
                 state.replica_host.handle_exchange(cx, id, sender, exchange)
             }
-            RemoteRequest::Members => match state.tracker.members(cx) {
+            RemoteRequest::Members => match state.member_tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.reject_request(id, Rejection::NotFormed),
             },
             RemoteRequest::AddMember { node, address, votes } => {
-                state.tracker.add_member(cx, &state.proposals, id, node, address, votes)
+                state.member_tracker.add_member(cx, &state.proposals, id, node, address, votes)
             }
             RemoteRequest::ChangeMembers(steps) => {
-                state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
+                state.member_tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
-            RemoteRequest::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
+            RemoteRequest::HandOver { to } => state.member_tracker.request_hand_over(cx, id, to),
             RemoteRequest::Status => self.queue_local_read(id, ReadRequest::Status),
             RemoteRequest::WriteFlight => {
                 cx.reject_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
@@ -142,7 +142,7 @@ impl Core<'_> {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);
             }
             NodeRequest::Enroll(request) => {
-                let active_members = self.state.tracker.active_members(&self.cx);
+                let active_members = self.state.member_tracker.active_members(&self.cx);
                 answer_enrollment(&mut self.cx, &active_members, request)
             }
         };
@@ -179,14 +179,14 @@ impl Core<'_> {
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
-        let is_duplicate = !self.state.forwards.is_new(term, from, call);
+        let is_duplicate = !self.state.forwards.record_received_call(term, from, call);
         if is_duplicate {
             return;
         }
         let id = self.state.proposals.assign_id(from, call);
         // Only a member can vouch for a caller. Without a name, it has checked the caller's rank itself.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
-            self.cx.event(Event::MessageDenied { from });
+            self.cx.emit_event(Event::MessageDenied { from });
             Err(self.cx.not_leader())
         } else {
             let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
@@ -284,7 +284,7 @@ impl Core<'_> {
 
     /// Checks whether an empty command may renew its session. A follower leaves that to the leader.
     fn is_renewal(&self, proposal: &Proposal) -> bool {
-        let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.leads();
+        let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.is_leader();
         let is_in_session = matches!(proposal, Proposal::Once { .. });
         may_have_leases && is_in_session
     }

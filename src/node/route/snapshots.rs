@@ -53,11 +53,11 @@ impl Core<'_> {
         let Core { cx, state, .. } = self;
         let oversized = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message);
         if let Some((index, bytes)) = oversized
-            && !state.snapshots.refuses(cx.now)
+            && !state.snapshots.is_refusing_snapshots(cx.now)
         {
             let limit = cx.config.limits.snapshot_state_bytes_max;
             state.snapshots.refuse(cx.now, index, NotReady::SnapshotTooLarge { bytes, limit });
-            cx.event(Event::SnapshotTooLarge { bytes, limit });
+            cx.emit_event(Event::SnapshotTooLarge { bytes, limit });
         }
         state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
         self.finish_incoming_snapshot();
@@ -120,7 +120,7 @@ impl Core<'_> {
     pub(in crate::node) fn handle_snapshot_saved(&mut self) {
         match self.state.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => {
-                let active_members = self.state.tracker.active_members(&self.cx);
+                let active_members = self.state.member_tracker.active_members(&self.cx);
                 let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
                 let mut next_indexes: SortedMap<_, _> =
                     follower_progress.filter(|(node, _)| active_members.contains(node)).collect();
@@ -143,7 +143,7 @@ impl Core<'_> {
                 self.cx.discard(length, decoded_snapshot);
             }
             Some(SnapshotTask::Repairing(at)) => {
-                self.cx.event(Event::SnapshotRepaired { at });
+                self.cx.emit_event(Event::SnapshotRepaired { at });
                 self.consider_snapshot();
             }
             other_task @ (Some(
@@ -241,7 +241,7 @@ impl Core<'_> {
             }
             Err(RestoreFailure::Error(error)) => {
                 self.state.snapshots.refuse(self.cx.now, snapshot.at.index, NotReady::SnapshotUnreadable);
-                self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
+                self.cx.emit_event(Event::SnapshotUnreadable { reason: error.to_string() });
             }
             Err(RestoreFailure::Panic(panic)) => {
                 self.halt(Halt::StateMachineFailed(restore_failure(&snapshot, panic.message)))
@@ -259,7 +259,7 @@ impl Core<'_> {
             && self.host.exchange(decoded_state)?
         {
             core::mem::swap(&mut self.cx.cluster_state, cluster_state);
-            self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
+            self.cx.access.reset_to_applied(self.cx.cluster_state.policy(), snapshot.at.index);
             return Ok(());
         }
         if self.inline_decoder().is_some() {
@@ -268,7 +268,7 @@ impl Core<'_> {
         let is_initial_snapshot = snapshot.at == raft::BIRTH;
         let cluster_state = self.host.restore(&snapshot.state, is_initial_snapshot)?;
         let previous_cluster_state = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
-        self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
+        self.cx.access.reset_to_applied(self.cx.cluster_state.policy(), snapshot.at.index);
         if self.cx.driver.runs_executor {
             self.cx.discard(snapshot.state.len(), previous_cluster_state);
         }
@@ -312,7 +312,7 @@ impl Core<'_> {
         self.cx.applied = position.index;
         self.state.for_each_part(|part| part.handle_restored(&mut self.cx));
         if self.cx.config.partitioning.is_some() {
-            self.cx.event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
+            self.cx.emit_event(Event::Metadata { at: self.cx.applied, deltas: Vec::new() });
         }
     }
 

@@ -59,7 +59,7 @@ impl Core<'_> {
     fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
         let Core { cx, state, .. } = self;
         let is_receiving = state.transfers.receivers().any(|(node, _)| node == to);
-        if !cx.leads() || !cx.is_member(to) || is_receiving {
+        if !cx.is_leader() || !cx.is_member(to) || is_receiving {
             return;
         }
         if cx.applied < index {
@@ -76,7 +76,7 @@ impl Core<'_> {
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
         let Core { cx, state, .. } = self;
         cx.database.record_failure(cx.now, reader);
-        cx.event(Event::DatabaseUnreadable { reader, reason });
+        cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
             DatabaseReader::Audit => _ = state.audits.end(cx, None),
             // An empty chunk means that there is none.
@@ -92,7 +92,7 @@ impl Core<'_> {
         if let Some(Round { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
             if let Some(reader) = resources.dropped {
-                self.cx.event(Event::ReaderDropped { reader });
+                self.cx.emit_event(Event::ReaderDropped { reader });
             }
         }
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
@@ -100,8 +100,9 @@ impl Core<'_> {
         let round = if self.is_replacing_state() { None } else { round };
         let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, round);
         if has_regained_state {
-            let database_deadline = report.deadline.map(ClusterTime::reaching);
-            self.cx.timer = [self.cx.timer, database_deadline].into_iter().flatten().min();
+            let database_deadline = report.deadline.map(ClusterTime::at_or_after);
+            self.cx.state_machine_deadline =
+                [self.cx.state_machine_deadline, database_deadline].into_iter().flatten().min();
             self.state.audits.record_row_bytes(&self.cx, report.size);
         }
         if self.obstacle() != obstacle_before || self.cx.database.resources.command_limit != limit_before {

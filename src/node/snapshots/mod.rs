@@ -210,7 +210,7 @@ impl Snapshots {
     /// Records that the state at this index could not be read back, and reports it unless that is known.
     pub(super) fn record_unreadable(&mut self, cx: &mut Context, index: LogIndex, reason: String) {
         if self.unreadable.is_none() {
-            cx.event(Event::StateUnreadable { at: index, reason });
+            cx.emit_event(Event::StateUnreadable { at: index, reason });
         }
         self.unreadable = self.unreadable.max(Some(index));
     }
@@ -239,7 +239,7 @@ impl Snapshots {
         self.refused_snapshot = Some(RefusedSnapshot { index, reason, until: now + backoff, backoff });
     }
 
-    pub(super) fn refuses(&self, now: Instant) -> bool {
+    pub(super) fn is_refusing_snapshots(&self, now: Instant) -> bool {
         self.refused_snapshot.as_ref().is_some_and(|refused| now < refused.until)
     }
 
@@ -391,7 +391,7 @@ impl Snapshots {
         if matches!(self.task, Some(SnapshotTask::Repairing(_))) {
             self.task = None;
             // The memory has the only intact copy, which a halt would destroy.
-            cx.event(Event::SnapshotUnrepaired { reason });
+            cx.emit_event(Event::SnapshotUnrepaired { reason });
             return Ok(());
         }
         self.failed_state_bytes = match &self.task {
@@ -399,7 +399,7 @@ impl Snapshots {
             Some(_) | None => return Err(Halt::SnapshotFailed { reason }),
         };
         self.postpone_snapshot(cx);
-        cx.event(Event::SnapshotPostponed { reason });
+        cx.emit_event(Event::SnapshotPostponed { reason });
         Ok(())
     }
 

@@ -167,8 +167,8 @@ impl StateTransfer {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
             checkpoint: self.checkpoint,
-            has_written: cx.gate.is_open(),
-            check_until: should_check.then(|| cx.last_index()),
+            is_first_write_durable: cx.gate.is_boot_durable(),
+            check_up_to_index: should_check.then(|| cx.last_index()),
             chunk: chunk.map(|StateChunk { source, bytes }| (source, bytes)),
         }
     }
@@ -194,12 +194,12 @@ impl StateTransfer {
                 if let Some(source) = source {
                     send(cx, source, StateMessage::Request(self.request_number, request.clone()));
                 }
-                cx.event(Event::StateFetched { bytes });
+                cx.emit_event(Event::StateFetched { bytes });
             }
             return true;
         };
         let transfer = self.transfer.get_or_insert_with(|| {
-            cx.event(Event::FetchingState(gap));
+            cx.emit_event(Event::FetchingState(gap));
             // A copy continues after a restart.
             let bytes = resources.copied_bytes;
             Transfer {
@@ -358,7 +358,7 @@ impl StateTransfer {
 
 /// Selects a connected voter other than the leader.
 fn other_source(cx: &Context) -> Option<NodeId> {
-    let mut candidates = &cx.links.reached() & cx.membership()?.voters();
+    let mut candidates = &cx.links.connected_nodes() & cx.membership()?.voters();
     candidates.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
     let random_number = cx.seed.stream("state source", cx.now.as_nanos()).draw();
     if candidates.is_empty() {

@@ -169,7 +169,7 @@ pub(in crate::node) struct Transfers {
 
 impl Transfers {
     /// Returns the lowest index of a snapshot with which a joining node may begin.
-    pub(in crate::node) fn admission_of(&self, node: NodeId) -> Option<LogIndex> {
+    pub(in crate::node) fn first_snapshot_index_min(&self, node: NodeId) -> Option<LogIndex> {
         self.admission_indexes.get(&node).copied()
     }
 
@@ -179,7 +179,7 @@ impl Transfers {
     }
 
     /// Iterates over the states that are being sent.
-    pub(in crate::node) fn states(&self) -> impl Iterator<Item = &Bytes> {
+    pub(in crate::node) fn outgoing_states(&self) -> impl Iterator<Item = &Bytes> {
         self.outgoing.values().map(|outgoing| &outgoing.state)
     }
 
@@ -199,7 +199,7 @@ impl Transfers {
     ///
     /// That node does not take part in consensus yet, so Raft cannot know what it lacks. The snapshot must not be
     /// older than its admission: an older one may list it as the voter that it was before its disk was damaged.
-    pub(in crate::node) fn begin_first(&mut self, cx: &mut Context, to: NodeId) -> bool {
+    pub(in crate::node) fn begin_first_transfer(&mut self, cx: &mut Context, to: NodeId) -> bool {
         if self.outgoing.contains_key(&to) {
             return true;
         }
@@ -327,7 +327,7 @@ impl Transfers {
         if meta.length > cx.config.limits.snapshot_state_bytes_max {
             return cx.count_refusal(from, Refusal::MalformedSnapshot);
         }
-        if snapshots.refuses(cx.now) {
+        if snapshots.is_refusing_snapshots(cx.now) {
             return;
         }
         let is_processing_it = |task: &SnapshotTask| match task {
@@ -385,7 +385,7 @@ impl Transfers {
             return None;
         }
         // It has arrived while the one before was being restored.
-        if snapshots.refuses(cx.now) {
+        if snapshots.is_refusing_snapshots(cx.now) {
             self.discard_incoming(cx);
             return None;
         }
@@ -449,7 +449,7 @@ impl Part for Transfers {
 
     /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
     fn handle_membership(&mut self, cx: &mut Context) {
-        if !cx.leads() {
+        if !cx.is_leader() {
             return;
         }
         let Some(members) = cx.membership() else { return };

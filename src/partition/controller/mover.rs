@@ -37,7 +37,7 @@ impl Controller {
             return Vec::new();
         }
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
-        let reassigning: Vec<_> = metadata.moving().take(QUERIED_MAX).collect();
+        let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_MAX).collect();
         self.disks.track(now, &reassigning, metadata);
         if plan.is_none() && reassigning.is_empty() && self.moves.repairs.is_empty() {
             self.disks.clear_reports();
@@ -247,7 +247,7 @@ impl Controller {
         };
         let mut moves = Vec::new();
         let mut listed_partitions = BTreeSet::new();
-        for (id, partition) in metadata.moving().take(QUERIED_MAX) {
+        for (id, partition) in metadata.reassigning().take(QUERIED_MAX) {
             let Some(reassignment) = &partition.reassignment else { continue };
             let progress = match reassignment_obstacle(partition, metadata, &self.disks) {
                 Some(obstacle) => MoveProgress::Blocked(obstacle),

@@ -120,7 +120,7 @@ pub struct Metadata {
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
     /// Partitions that are being reassigned; derived.
-    moving: BTreeSet<PartitionId>,
+    reassigning: BTreeSet<PartitionId>,
     /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
     lagging: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
@@ -184,7 +184,7 @@ impl Default for Metadata {
             state,
             partitions_by_node: SortedMap::new(),
             leaderless: BTreeSet::new(),
-            moving: BTreeSet::new(),
+            reassigning: BTreeSet::new(),
             lagging: SortedMap::new(),
             partitions: 0,
             deltas: Vec::new(),
@@ -339,7 +339,7 @@ impl Metadata {
     /// before it.
     ///
     /// The length of a command does not show that: the shortest ones examine all partitions of a node or a topic.
-    pub(crate) fn examined(
+    pub(crate) fn examined_partition_count(
         &self,
         result: &Result<Outcome, Refusal>,
         deltas: &[Delta],
@@ -359,8 +359,8 @@ impl Metadata {
     }
 
     /// Iterates over the partitions that are being reassigned.
-    pub(crate) fn moving(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
-        self.moving.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
+    pub(crate) fn reassigning(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.reassigning.iter().filter_map(|id| Some((*id, self.partition(*id)?)))
     }
 
     /// Iterates over the partitions from `first` on, in ascending order of ID.
@@ -500,7 +500,7 @@ impl Metadata {
         let rebuilt = Metadata::with_indexes(self.state.clone());
         let sets_match = rebuilt.partitions_by_node == self.partitions_by_node
             && rebuilt.leaderless == self.leaderless
-            && rebuilt.moving == self.moving;
+            && rebuilt.reassigning == self.reassigning;
         let counts_match = rebuilt.lagging == self.lagging && rebuilt.partitions == self.partitions;
         if sets_match && counts_match {
             Ok(())
@@ -524,7 +524,7 @@ impl Metadata {
                 }
                 partition.count_lagging(&mut metadata.lagging);
                 if partition.reassignment.is_some() {
-                    metadata.moving.insert(id);
+                    metadata.reassigning.insert(id);
                 }
             }
         }

@@ -19,7 +19,8 @@ impl Metadata {
         edit: impl FnOnce(&mut Partition),
     ) {
         effort::spend(10);
-        let Metadata { state, deltas, leaderless, moving, lagging, partitions_by_node, .. } = self;
+        let Metadata { state, deltas, leaderless, reassigning: moving, lagging, partitions_by_node, .. } =
+            self;
         let nodes = &state.nodes;
         let is_active =
             |node: NodeId| nodes.get(&node).is_some_and(|record| record.state == super::NodeState::Active);

@@ -62,7 +62,7 @@ impl Metadata {
     /// Rewrites each partition so that [`holding`](Partition::holding) reports what the restored node has.
     ///
     /// The result violates the invariants until [`keep_only`](Self::keep_only) is called.
-    pub(crate) fn adopt(&mut self, copies: &Copies) {
+    pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
         let mut state = core::mem::take(self).state;
         state.topics.retain(|topic, _| !copies.deleted.contains(topic));
         state.names.retain(|_, topic| !copies.deleted.contains(topic));

@@ -75,7 +75,7 @@ impl Metadata {
             effort::spend(10);
             let partition_id = PartitionId { topic: id, number };
             self.leaderless.remove(&partition_id);
-            self.moving.remove(&partition_id);
+            self.reassigning.remove(&partition_id);
             partition.uncount_lagging(&mut self.lagging);
             for node in &partition.replicas {
                 let partitions = self.partitions_by_node.entry(*node).or_default();

@@ -63,7 +63,7 @@ impl GroupPositions {
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = client.namespace.name("");
         let mut groups = Vec::new();
-        let mut range = Range::prefix(system::groups("position", grant));
+        let mut range = Range::prefix(system::groups_prefix("position", grant));
         loop {
             let page = client.without_prefix().scan(Scan::of(range.clone())).await?;
             for (key, _) in &page.entries {

@@ -266,7 +266,7 @@ impl LeaderRequest {
             return self.expected.partition;
         }
         let last_route = self.route.as_ref()?;
-        let may_have_written = self.payload.is_some() && self.call.certain_failure().is_none();
+        let may_have_written = self.payload.is_some() && self.call.failure_without_effect().is_none();
         (self.is_deletion() || may_have_written).then_some(last_route.partition)
     }
 
@@ -282,7 +282,7 @@ impl LeaderRequest {
         // The leader can still confirm a batch that it has committed.
         if acks == Some(Acks::All)
             && let Some(shortage) = target.isr_shortage()
-            && self.call.certain_failure().is_some()
+            && self.call.failure_without_effect().is_some()
         {
             self.call.record_not_attempted(&shortage);
             return self.back_off(target);
@@ -341,7 +341,7 @@ impl LeaderRequest {
         if matches!(reply, Err(Failure::Refused(_)))
             && let Some(denial) = target.partitions.client().denial()
         {
-            self.state = State::Ended { cluster, result: Err(self.call.failed(denial)) };
+            self.state = State::Ended { cluster, result: Err(self.call.error_after_client_failure(denial)) };
             return;
         }
         let has_reply = reply.is_ok();
@@ -392,11 +392,11 @@ impl LeaderRequest {
                 match timeout_at(deadline, Box::pin(target.partitions.refresh_after_miss(*since))).await {
                     Ok(Ok(())) => self.attempt(target, None),
                     Ok(Err(error)) => {
-                        let unanswered = self.call.failed(error);
+                        let unanswered = self.call.error_after_client_failure(error);
                         self.fail(unanswered);
                     }
                     Err(_) => {
-                        let unanswered = self.call.timed_out(NO_METADATA_REASON.to_owned());
+                        let unanswered = self.call.timeout_error(NO_METADATA_REASON.to_owned());
                         self.fail(unanswered);
                     }
                 }
@@ -486,7 +486,7 @@ impl LeaderRequest {
         {
             self.on_outcome(target, outcome);
         }
-        let failure_reason = self.call.certain_failure()?;
+        let failure_reason = self.call.failure_without_effect()?;
         match &self.state {
             State::Waiting(ticket) => {
                 let is_unsent = ticket.keep_last(kept_count);

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::lifecycle::Stage;
-use crate::base::first::first_of;
+use crate::base::first::take_first_ready;
 use crate::node::Rejection;
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
@@ -151,7 +151,7 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
             next_renewal_at = client.now() + lease_time.patience();
         }
         let wake_at = client.wake_at(valid_until.min(next_renewal_at));
-        match timeout_at(wake_at, first_of(&mut renewals_in_flight)).await {
+        match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,

@@ -195,7 +195,7 @@ impl Dialer {
         let generation = stream.generation();
         let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(slot));
         stream.spawn(async move {
-            rotation::outdated(&self.endpoint, generation, &connection).await;
+            rotation::wait_until_outdated(&self.endpoint, generation, &connection).await;
             self.replace_connection(weak_slot).await;
         });
         **slot = NodeConnection {

@@ -90,7 +90,7 @@ impl RequestStream {
         let shared_connection =
             SharedConnection { connection: connection.clone(), writer_queue, generation, is_unused };
         let stream = RequestStream::open_on(Arc::new(shared_connection), DEFAULT_PRIORITY).await?;
-        stream.spawn(async move { trusted_peer.lost().await.close(&connection) });
+        stream.spawn(async move { trusted_peer.wait_until_untrusted().await.close(&connection) });
         Ok(stream)
     }
 

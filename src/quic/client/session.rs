@@ -177,7 +177,7 @@ impl ClientSession {
         }
         let deadline = self.client.now() + self.client.request_timeout();
         self.send(Ticket::END, &NO_COMMAND, deadline).await?;
-        lock(&self.numbers).finish();
+        lock(&self.numbers).mark_finished();
         self.number_freed.notify_waiters();
         Ok(())
     }
@@ -389,7 +389,7 @@ impl Client {
         match self.call_until(deadline, &make_request, RequestKind::Plain).await? {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
-                let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));
+                let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.attempt_started_at()));
                 Ok(ClientSession {
                     end_on_drop: None,
                     client: self.clone(),

@@ -231,9 +231,9 @@ impl Client {
             Transport::Quic(connections) => {
                 let endpoint = connections.endpoint().ok_or(ClientError::Closed)?;
                 endpoint
-                    .fill_randomly(&mut secret)
+                    .fill_random(&mut secret)
                     .map_err(|_| tls_error("the system has no random numbers"))?;
-                endpoint.own_authority()
+                endpoint.own_authority_hash()
             }
             Transport::Simulated(..) => {
                 self.random_stream("join token").fill(&mut secret);

@@ -80,7 +80,7 @@ impl Client {
         if start_index > revision {
             // The log may have other entries after the last command of the store. Any query returns the applied index.
             let applied_index = self.query(Query::Count(Range::key("")).encode()).await?.applied;
-            position.check(applied_index)?;
+            position.check_known_at(applied_index)?;
         }
         Ok(Watch { client: self.clone(), position })
     }

@@ -43,7 +43,11 @@ pub(in crate::quic) async fn announce_renewal<T>(
 }
 
 /// Waits until either side of a connection has another certificate. `generation` is that of the endpoint before it dialled.
-pub(in crate::quic) async fn outdated(endpoint: &Endpoint, generation: u64, connection: &Connection) {
+pub(in crate::quic) async fn wait_until_outdated(
+    endpoint: &Endpoint,
+    generation: u64,
+    connection: &Connection,
+) {
     let notice = async {
         while let Ok(mut stream) = connection.accept_uni().await {
             if stream.read_to_end(NOTICE.len()).await.is_ok_and(|content| content == NOTICE) {

@@ -120,7 +120,7 @@ impl TrustedPeer {
     }
 
     /// Waits until the peer is no longer trusted. This is cancel safe.
-    pub(in crate::quic) async fn lost(&mut self) -> CloseReason {
+    pub(in crate::quic) async fn wait_until_untrusted(&mut self) -> CloseReason {
         let trust = Arc::clone(&self.trust);
         loop {
             let change = trust.change_notify.notified();

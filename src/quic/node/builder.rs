@@ -183,7 +183,7 @@ impl From<NodeBuilder> for NodeSettings {
             recorder,
             options: crate::node::StartOptions::default(),
             shared: None,
-            lineage_to: None,
+            lineage_sender: None,
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) enum OperatorSource {
     /// The CA of this process issues it.
     Development,
     /// A test supplies it.
-    Given(Box<Credentials>),
+    Supplied(Box<Credentials>),
     /// These files have it, and are read again at this interval.
     #[cfg(feature = "config-base")]
     Files(crate::quic::CredentialFiles, core::time::Duration),
@@ -100,7 +100,7 @@ impl Clients {
         let load_credentials: Box<dyn FnOnce() -> Result<Credentials, RaftNodeError> + Send> =
             match &self.operator_source {
                 OperatorSource::None => return Err(RaftNodeError::NoOperator),
-                OperatorSource::Given(credentials) => return Ok(Credentials::clone(credentials)),
+                OperatorSource::Supplied(credentials) => return Ok(Credentials::clone(credentials)),
                 OperatorSource::Development => {
                     let cluster = self.own_client.credentials().identity().cluster.clone();
                     Box::new(|| {

@@ -173,7 +173,7 @@ impl NodeSettings {
         };
         folder.begin_service()?;
         if let Some(stored) = embedded.state_machine().stored() {
-            stored.default_to(data_dir);
+            stored.set_default_directory(data_dir);
         }
         let disk_usage = DiskUsage::start(data_dir.clone());
         owner_link.disk_usage =

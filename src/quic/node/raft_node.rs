@@ -115,8 +115,8 @@ impl RaftNode {
 
     /// Awaits `shutdown` when the node has stopped, or drops it with the node.
     #[cfg(feature = "config-base")]
-    pub(crate) fn end_with(&mut self, shutdown: impl Future<Output = ()> + Send + 'static) {
-        self.termination.end_with(Box::pin(shutdown));
+    pub(crate) fn on_stopped(&mut self, shutdown: impl Future<Output = ()> + Send + 'static) {
+        self.termination.on_stopped(Box::pin(shutdown));
     }
 
     /// Waits until the node is [ready](Health::ready).

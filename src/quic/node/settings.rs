@@ -39,5 +39,5 @@ pub(crate) struct NodeSettings {
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.
     pub(crate) shared: Option<SharedSettings>,
     /// Receives the lineage of the cluster as soon as it is durable.
-    pub(crate) lineage_to: Option<oneshot::Sender<Lineage>>,
+    pub(crate) lineage_sender: Option<oneshot::Sender<Lineage>>,
 }

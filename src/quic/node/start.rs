@@ -220,7 +220,7 @@ impl RaftNode {
                 embedded,
             )
         };
-        RaftNode::assemble(settings, OperatorSource::Given(Box::new(operator)), None, Box::new(start))
+        RaftNode::assemble(settings, OperatorSource::Supplied(Box::new(operator)), None, Box::new(start))
     }
 
     /// Opens the client of a node, lets `start` start the node, and connects the two.
@@ -247,7 +247,7 @@ impl RaftNode {
         };
         let (owner, owner_dropped) = oneshot::channel();
         let (reachability_tracker, reachability) = reachability::watch();
-        let lineage_notifier = LineageNotifier(settings.lineage_to.take());
+        let lineage_notifier = LineageNotifier(settings.lineage_sender.take());
         let observers = Some((Meter::default(), (reachability_tracker, lineage_notifier)));
         let owner_link = OwnerLink {
             owner: Some(owner_dropped),

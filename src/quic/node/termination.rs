@@ -57,7 +57,7 @@ impl Termination {
 
     /// Awaits `shutdown` when the node has stopped, or drops it with the node.
     #[cfg(feature = "config-base")]
-    pub(super) fn end_with(&self, shutdown: BoxFuture<()>) {
+    pub(super) fn on_stopped(&self, shutdown: BoxFuture<()>) {
         if let Some(parts) = &mut *lock(&self.parts) {
             parts.service_shutdown = Some(shutdown);
         }

@@ -236,7 +236,7 @@ impl Authority {
 
     /// Like [`issue_named`](Self::issue_named), for a certificate that expires only with this CA.
     #[cfg(feature = "config-base")]
-    pub(crate) fn issue_lasting(
+    pub(crate) fn issue_without_expiry(
         &self,
         holder: Principal,
         cluster: ClusterName,

@@ -19,7 +19,7 @@ use std::path::Path;
 use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::application::state_machine::StateMachine;
 use crate::base::primitives::to_u64;
-use crate::storage::folder::{Bytes, Folder, SystemFolder, failed};
+use crate::storage::folder::{Bytes, Folder, SystemFolder, folder_error};
 use crate::storage::segments::{SegmentStorage, has_unused_store, is_store_file};
 use crate::storage::{Owner, Storage, StorageError};
 
@@ -194,7 +194,7 @@ impl<B: Bytes> Write for FileWriter<B> {
 ///
 /// [`BackupError::NotEmpty`]. Nothing was changed.
 pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
-    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let names = folder.list().map_err(|error| folder_error(folder, &error))?;
     let is_store_disposable = names.iter().any(|name| name == RESTORE_MARKER) || has_unused_store(folder);
     let is_leftover = |name: &str| is_store_disposable && (name == RESTORE_MARKER || is_store_file(name));
     match names.into_iter().find(|name| !IGNORED_FILES.contains(&name.as_str()) && !is_leftover(name)) {
@@ -209,7 +209,7 @@ pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
 ///
 /// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the directory cannot be read.
 pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let names = folder.list().map_err(|error| folder_error(folder, &error))?;
     let is_unfinished = names.iter().any(|name| name == RESTORE_MARKER);
     if is_unfinished { Err(StorageError::Unfinished { place: folder.place() }) } else { Ok(()) }
 }
@@ -233,7 +233,7 @@ impl<R: Read> Backup<R> {
         let restore = || {
             self.check_database()?;
             let contents = self.restore(&mut open_log(folder.share())?)?;
-            remove_marker(folder).map_err(|error| failed(folder, &error))?;
+            remove_marker(folder).map_err(|error| folder_error(folder, &error))?;
             Ok(contents)
         };
         let result = restore();
@@ -255,14 +255,14 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
     }
     restart_restore(folder)?;
     // The directory may be new, and the marker must survive a power loss with it.
-    folder.sync_name().map_err(|error| failed(folder, &error))?;
+    folder.sync_name().map_err(|error| folder_error(folder, &error))?;
     Ok(true)
 }
 
 /// Returns whether `folder` has a store, or one in quarantine, that is not part of an incomplete restore.
 #[cfg(feature = "config-base")]
 pub(crate) fn has_node_data<F: Folder>(folder: &F) -> Result<bool, StorageError> {
-    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let names = folder.list().map_err(|error| folder_error(folder, &error))?;
     let is_store_unused = has_unused_store(folder);
     let is_node_data =
         |name: &String| (is_store_file(name) && !is_store_unused) || name.starts_with("quarantine");
@@ -277,7 +277,7 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
         Err(StorageError::Unfinished { .. }) => {
             remove_store_files(folder)
                 .and_then(|()| remove_marker(folder))
-                .map_err(|error| failed(folder, &error))?;
+                .map_err(|error| folder_error(folder, &error))?;
             Ok(true)
         }
         Err(error) => Err(error),
@@ -287,7 +287,7 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
 
 /// Marks a directory as incompletely restored, and removes its store.
 pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    mark_and_clear(folder).map_err(|error| failed(folder, &error))
+    mark_and_clear(folder).map_err(|error| folder_error(folder, &error))
 }
 
 fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {

@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use self::rewriting::RewritingBackend;
-use super::folder::{Folder as _, SystemFolder, failed};
+use super::folder::{Folder as _, SystemFolder, folder_error};
 use super::{Owner, Storage, StorageError};
 use crate::base::codec;
 use crate::base::id::LogIndex;
@@ -125,7 +125,7 @@ impl RedbStorage {
         }
         // Make the name of the file durable, too: the process that created it may have ended before that.
         let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new("")));
-        folder.sync().and_then(|()| folder.sync_name()).map_err(|error| failed(&folder, &error))?;
+        folder.sync().and_then(|()| folder.sync_name()).map_err(|error| folder_error(&folder, &error))?;
         Self::open_file(place, owner, path)
     }
 

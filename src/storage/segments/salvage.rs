@@ -16,7 +16,7 @@ use crate::partition::log::{self, Logs, Read, What};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::raft::{Entry, Snapshot};
-use crate::storage::folder::{Folder, failed};
+use crate::storage::folder::{Folder, folder_error};
 use crate::storage::{Owner, Storage, StorageError};
 
 /// A read-only view of the intact parts of a damaged segment log.
@@ -49,7 +49,7 @@ impl<F: Folder> Salvage<F> {
     ///
     /// [`StorageError`] if there is no such log, if it belongs to another node, or if the whole disk fails.
     pub fn read(folder: F, owner: &Owner, prefix: &str) -> Result<Salvage<F>, StorageError> {
-        let names = folder.list().map_err(|error| failed(&folder, &error))?;
+        let names = folder.list().map_err(|error| folder_error(&folder, &error))?;
         let names: Vec<String> =
             names.iter().filter_map(|name| Some(name.strip_prefix(prefix)?.to_owned())).collect();
         let place = folder.place();
@@ -200,7 +200,7 @@ impl<F: Folder> Salvage<F> {
         let mut bytes = vec![0; entry.records.range().len()];
         let file = self.folder.open(&self.file_name(segment));
         file.and_then(|file| read_with_bad_blocks_zeroed(&file, at, &mut bytes))
-            .map_err(|error| failed(&self.folder, &error))?;
+            .map_err(|error| folder_error(&self.folder, &error))?;
         for ((_, offset), correct_byte) in
             self.corrections.range((segment, at)..(segment, at + u64::from(length)))
         {

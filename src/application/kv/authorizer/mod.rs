@@ -98,7 +98,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
         return permissions.require_name(access, Resource::Lock, name);
     }
     let is_within_granted_group =
-        |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups(kind, grant)));
+        |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups_prefix(kind, grant)));
     let is_accessible_description = match access {
         Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
         Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),

@@ -35,9 +35,9 @@ pub(crate) struct Maintenance {
     /// Index of its durable snapshot.
     pub(crate) checkpoint: LogIndex,
     /// Whether the first write of its process is durable.
-    pub(crate) has_written: bool,
+    pub(crate) is_first_write_durable: bool,
     /// If it does not know that the database has its state, the last index of its log.
-    pub(crate) check_until: Option<LogIndex>,
+    pub(crate) check_up_to_index: Option<LogIndex>,
     /// A message from the source of a transfer.
     pub(crate) chunk: Option<(NodeId, Bytes)>,
 }
@@ -180,12 +180,12 @@ impl DatabaseHandle {
         self.with(|engine| {
             let mut round = Round::default();
             // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
-            if maintenance.has_written || !engine.began_with_recovery {
+            if maintenance.is_first_write_durable || !engine.began_with_recovery {
                 engine.checkpoint = maintenance.checkpoint;
             }
             engine.advance_clock(maintenance.now);
             engine.clean_up()?;
-            if let Some(last_index) = maintenance.check_until {
+            if let Some(last_index) = maintenance.check_up_to_index {
                 engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);

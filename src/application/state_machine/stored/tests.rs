@@ -171,7 +171,7 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
     let node = NodeId::new(1).unwrap();
     let maintain = |chunk: Option<Bytes>| {
         let maintenance = Maintenance {
-            check_until: Some(LogIndex::new(100)),
+            check_up_to_index: Some(LogIndex::new(100)),
             chunk: chunk.map(|chunk| (node, chunk)),
             ..Maintenance::default()
         };
@@ -269,7 +269,14 @@ fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     stored.restore(&snapshot).unwrap();
     assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), checkpoint), Ok(None));
     for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
-        stored.handle.maintain(Maintenance { checkpoint, has_written, ..Maintenance::default() }).unwrap();
+        stored
+            .handle
+            .maintain(Maintenance {
+                checkpoint,
+                is_first_write_durable: has_written,
+                ..Maintenance::default()
+            })
+            .unwrap();
         assert_eq!(stored.handle.find_survivor_gap(checkpoint), Ok(gap));
     }
 }
@@ -313,7 +320,7 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
     let maintain = |chunk| {
         receiver
             .handle
-            .maintain(Maintenance { check_until: checks, chunk, ..Maintenance::default() })
+            .maintain(Maintenance { check_up_to_index: checks, chunk, ..Maintenance::default() })
             .unwrap()
     };
     for source in [unchecked, after(1..=1, &[b"first"])] {
@@ -358,7 +365,7 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         let maintain = |chunk| {
             receiver
                 .handle
-                .maintain(Maintenance { check_until: checks, chunk, ..Maintenance::default() })
+                .maintain(Maintenance { check_up_to_index: checks, chunk, ..Maintenance::default() })
                 .unwrap()
         };
         let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };

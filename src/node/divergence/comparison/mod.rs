@@ -65,7 +65,7 @@ pub(in crate::node) struct Comparison {
     #[serde(skip)]
     pub(super) first_answers: Option<FirstAnswers>,
     /// Whether there may have been a command since the last mark.
-    pub(in crate::node) is_due: bool,
+    pub(in crate::node) is_mark_due: bool,
     /// Index of the last mark.
     pub(super) last: LogIndex,
     /// Hashes at the last marks.
@@ -110,7 +110,7 @@ enum ReportedSize {
 impl Comparison {
     /// Adds the answer to the command at `index`.
     pub(in crate::node) fn add_answer(&mut self, index: LogIndex, answer: &[u8]) {
-        self.is_due = true;
+        self.is_mark_due = true;
         if let Some(hash) = &mut self.answers {
             *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
         } else {
@@ -126,15 +126,15 @@ impl Comparison {
 
     /// Schedules the next mark after a command, as the leader. A new leader does not know if its predecessor has appended it.
     pub(in crate::node) fn schedule_mark(&mut self, cx: &Context) {
-        let is_needed = self.is_due && self.next_mark_at.is_none();
-        if is_needed && cx.leads() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
+        let is_needed = self.is_mark_due && self.next_mark_at.is_none();
+        if is_needed && cx.is_leader() && cx.metadata().feature_level() >= DIVERGENCE_CHECKS {
             self.next_mark_at = Some(cx.now + MARK_DELAY);
         }
     }
 
     /// Records that a timer may have changed the state.
     pub(in crate::node) fn on_timer_applied(&mut self, cx: &Context) {
-        self.is_due = true;
+        self.is_mark_due = true;
         self.schedule_mark(cx);
     }
 
@@ -186,7 +186,7 @@ impl Comparison {
         self.marks.push_back(MarkHashes { previous: self.last, index: mark_index, hashes });
         self.last = mark_index;
         self.answers = Some(0);
-        self.is_due = false;
+        self.is_mark_due = false;
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
@@ -247,7 +247,7 @@ impl Comparison {
             until,
         };
         self.difference = Some(difference.clone());
-        cx.event(Event::Diverged(difference));
+        cx.emit_event(Event::Diverged(difference));
     }
 }
 
@@ -258,7 +258,7 @@ pub(in crate::node) fn publish(
     mark_index: LogIndex,
     hashes: Hashes,
 ) {
-    if cx.leads() {
+    if cx.is_leader() {
         let versions = binary_versions.own.versions().into_inner();
         let control_entry = ControlEntry::Compare { node: cx.config.id, versions, mark: mark_index, hashes };
         cx.handle_raft(raft::Input::Note(control_entry.seal(cx.cluster_time())));
@@ -291,7 +291,7 @@ impl Part for Comparison {
     fn handle_restored(&mut self, _: &mut Context) {
         self.answers = None;
         self.first_answers = None;
-        self.is_due = true;
+        self.is_mark_due = true;
     }
 }
 

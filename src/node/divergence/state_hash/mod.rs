@@ -41,7 +41,7 @@ pub(in crate::node) fn compute(
         return (!verified.is_converted).then_some(hash);
     }
     if feature_level >= CONTENT_HASH {
-        let content_hash = verified.content.unwrap_or_else(|| hash_of_histogram(state)) ^ rows_hash;
+        let content_hash = verified.content_hash.unwrap_or_else(|| hash_of_histogram(state)) ^ rows_hash;
         hash = (hash & !CONTENT_MASK) | (content_hash & CONTENT_MASK);
     }
     let encoding_tag: u64 = match verified.encoding {

@@ -146,7 +146,7 @@ impl Readiness {
     }
 
     /// Records whether the copies that this node waits for make progress. It has copied `copied_bytes` so far.
-    pub(in crate::node) fn watch_copies(&mut self, cx: &Context, copied_bytes: u64) {
+    pub(in crate::node) fn track_copy_progress(&mut self, cx: &Context, copied_bytes: u64) {
         if cx.now < self.next_progress_check_at {
             return;
         }
@@ -174,7 +174,7 @@ impl Readiness {
         match self.check_conditions(cx, is_store_full) {
             Err(NotReady::OutOfSync(lagging_count)) => Some(to_usize(lagging_count)),
             Err(NotReady::TakingOver(former))
-                if !metadata.moving().any(|(_, partition)| is_being_copied(partition)) =>
+                if !metadata.reassigning().any(|(_, partition)| is_being_copied(partition)) =>
             {
                 Some(metadata.replica_count(former))
             }
@@ -225,7 +225,7 @@ impl Readiness {
 
     /// Returns whether this node has a leader, but no recent proof that it keeps up with it.
     pub(in crate::node) fn is_lagging_follower(&self, cx: &Context) -> bool {
-        !cx.leads() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
+        !cx.is_leader() && cx.leader().is_some() && self.check_caught_up(cx).is_err()
     }
 
     /// Returns until when this node can claim that its state is current. `None` if it no longer can.
@@ -233,7 +233,7 @@ impl Readiness {
     /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
     /// no proof, but may be deposed soon.
     pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
-        let proved_at = if cx.leads() { cx.now } else { self.caught_up_probe_at? };
+        let proved_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
         let valid_until = proved_at + lag_max(cx) * 2;
         (cx.now < valid_until).then_some(valid_until)
     }

@@ -145,7 +145,7 @@ impl MemberTracker {
 
     /// Returns the problem of a leader that needs a voter without its state for a quorum.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
-        if !cx.leads() {
+        if !cx.is_leader() {
             return None;
         }
         let membership = cx.membership()?;
@@ -157,7 +157,7 @@ impl MemberTracker {
     /// Schedules the next review, which is needed only while there are learners.
     pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
         let has_learners = cx.membership().is_some_and(|members| !members.learners().is_empty());
-        if cx.leads() && (has_learners || is_enrolling(cx)) {
+        if cx.is_leader() && (has_learners || is_enrolling(cx)) {
             self.next_review_at.get_or_insert(cx.now + cx.config.timing.election_timeout.start);
         } else {
             self.next_review_at = None;
@@ -271,8 +271,9 @@ impl MemberTracker {
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
             return cx.reject_request(id, Rejection::Denied(reason));
         }
-        if cx.may_be_lost(node)
-            && let Some(last_assigned_id) = cx.cluster_state.loss().and_then(|loss| loss.last_assigned)
+        if cx.may_be_assigned_in_lost_log(node)
+            && let Some(last_assigned_id) =
+                cx.cluster_state.forced_recovery().and_then(|loss| loss.last_assigned)
         {
             let reason = format!(
                 "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last_assigned_id}"
@@ -335,7 +336,7 @@ impl MemberTracker {
     /// Checks that this node is the leader and can make the change now.
     fn check_change(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
         let Some(raft) = &cx.raft else { return Err(Rejection::NotFormed) };
-        if !cx.leads() {
+        if !cx.is_leader() {
             return Err(cx.not_leader());
         }
         if proposals.in_flight() >= cx.config.limits.proposals_max {
@@ -400,7 +401,7 @@ impl MemberTracker {
     pub(in crate::node) fn request_hand_over(&mut self, cx: &mut Context, id: RequestId, to: Option<NodeId>) {
         let rejection = if cx.raft.is_none() {
             Rejection::NotFormed
-        } else if !cx.leads() {
+        } else if !cx.is_leader() {
             cx.not_leader()
         } else if self.hand_over.is_some() {
             Rejection::Busy
@@ -439,7 +440,7 @@ impl MemberTracker {
         let successors = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
         successors
             .into_iter()
-            .filter(|progress| progress.matched >= cx.reports.caught_up_at)
+            .filter(|progress| progress.matched >= cx.reports.caught_up_index)
             .map(|progress| progress.node)
             .collect()
     }
@@ -456,7 +457,7 @@ impl MemberTracker {
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
-            let is_behind = *matched < cx.reports.caught_up_at;
+            let is_behind = *matched < cx.reports.caught_up_index;
             let queued_commands = 0;
             let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
             let delay_if_unfit = is_unfit.then(|| fitness.delay(queued_commands));
@@ -489,7 +490,7 @@ impl MemberTracker {
     /// Replies to the request for a leadership transfer, after another leader is known or the time is up.
     fn end_hand_over(&mut self, cx: &mut Context) {
         if let Some(PendingHandOver { id, .. }) = self.hand_over.take() {
-            if cx.leads() {
+            if cx.is_leader() {
                 cx.reject_request(id, Rejection::StillLeads);
             } else {
                 reply_handed_over(cx, id);
@@ -620,7 +621,7 @@ impl Part for MemberTracker {
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
         // Earlier leaders may have written listings that are not applied here yet.
-        cx.last_decision_index = if cx.leads() { cx.last_index() } else { LogIndex::default() };
+        cx.last_decision_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
             self.end_hand_over(cx);
@@ -629,7 +630,7 @@ impl Part for MemberTracker {
 
     /// Adapts the state to a changed membership.
     fn handle_membership(&mut self, cx: &mut Context) {
-        if cx.leads()
+        if cx.is_leader()
             && let Some(membership) = cx.membership()
         {
             self.track(membership, cx.now);

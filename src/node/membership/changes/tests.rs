@@ -146,7 +146,7 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     catch_up(&mut node);
     let promote = vec![Step::Promote(id(7))];
     assert_eq!(
-        node.core.state.tracker.check_change(
+        node.core.state.member_tracker.check_change(
             &node.core.cx,
             &node.core.state.proposals,
             &Change::Steps(promote)
@@ -160,7 +160,7 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     settle(&mut node);
     review(&mut node);
     catch_up(&mut node);
-    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.core.state.tracker);
+    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.core.state.member_tracker);
 }
 
 #[test]
@@ -195,13 +195,13 @@ fn sole_voter_steps_down_so_suspended_learner_can_rejoin_in_later_term() {
     told_by_2(&mut node, damaged(Some(question)));
     assert!(node.membership().unwrap().suspended().contains_key(&id(2)));
     told_by_2(&mut node, damaged(None));
-    assert!(!node.core.cx.leads(), "no other voter could take over");
+    assert!(!node.core.cx.is_leader(), "no other voter could take over");
     node.handle_timeout(node.deadline().unwrap());
     settle(&mut node);
     let until = node.core.cx.now + node.core.cx.config.timing.election_timeout.end * 2;
     node.handle_timeout(until);
     settle(&mut node);
-    assert!(node.core.cx.leads());
+    assert!(node.core.cx.is_leader());
     for _ in 0..2 {
         told_by_2(&mut node, damaged(None));
     }
@@ -344,7 +344,7 @@ fn unresponsive_standby_is_not_promoted_automatically_or_manually() {
     pass(&mut node, Duration::from_secs(2), &[3, 4]);
     // There are no writes, so both have all there is.
     pass(&mut node, Duration::from_secs(8), &[]);
-    assert!(node.core.cx.leads());
+    assert!(node.core.cx.is_leader());
     let membership = node.membership().unwrap();
     assert!(membership.removed().is_empty(), "a dead node took the place of a dead one: {membership:?}");
     let refused = rejection(&change(&mut node, vec![Step::Promote(id(4))]));
@@ -376,7 +376,7 @@ fn departing_leader_replaced_by_learners_completes_the_change() {
     pass(&mut node, Duration::from_secs(1), &[4]);
     let membership = node.membership().unwrap();
     assert!(!membership.is_joint() && membership.voters().iter().eq([&id(4)]), "{membership:?}");
-    assert!(!node.core.cx.leads(), "it is out");
+    assert!(!node.core.cx.is_leader(), "it is out");
 }
 
 #[test]
@@ -470,9 +470,9 @@ fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
     node.core.cx.record_fetch(id(2));
-    node.core.state.tracker.hand_over_to_best(&mut node.core.cx);
+    node.core.state.member_tracker.hand_over_to_best(&mut node.core.cx);
     assert_eq!(successors(&settle(&mut node)), []);
-    assert!(node.core.cx.leads());
+    assert!(node.core.cx.is_leader());
 }
 
 #[test]
@@ -480,9 +480,9 @@ fn leader_never_retires_itself() {
     let mut node = leader_of_three();
     node.core.cx.now = Instant::ORIGIN + retirement_delay() * 2;
     for member in [2, 3] {
-        node.core.state.tracker.record_message(&node.core.cx, id(member));
+        node.core.state.member_tracker.record_message(&node.core.cx, id(member));
     }
-    assert_eq!(node.core.state.tracker.retire(&node.core.cx, id(1), id(3)), None);
+    assert_eq!(node.core.state.member_tracker.retire(&node.core.cx, id(1), id(3)), None);
 }
 
 #[test]
@@ -491,7 +491,7 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
     catch_up(&mut node);
     let request = RequestId::new(1);
     let address = listing(7, 5).address;
-    node.core.state.tracker.add_member(
+    node.core.state.member_tracker.add_member(
         &mut node.core.cx,
         &node.core.state.proposals,
         request,

@@ -76,7 +76,8 @@ impl GossipState {
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
         // The seeds of a recovered or restored node may be those of a cluster that still runs, and has a member with its ID.
-        let is_survivor = cx.cluster_state.loss().is_some_and(|loss| loss.survivor == cx.config.id);
+        let is_survivor =
+            cx.cluster_state.forced_recovery().is_some_and(|loss| loss.survivor == cx.config.id);
         let seeds = if is_survivor { Vec::new() } else { config.seeds };
         let config = swim::Config { address, seeds, ..config };
         let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
@@ -137,7 +138,7 @@ impl Part for GossipState {
         if self.next_introduction_at.is_some_and(|at| at <= cx.now) {
             let interval = cx.config.gossip.as_ref().map(|gossip| gossip.timing.heal_interval);
             self.next_introduction_at = interval.map(|interval| cx.now + interval);
-            for node in cx.links.reached() {
+            for node in cx.links.connected_nodes() {
                 self.introduce_to(cx, node);
             }
         }

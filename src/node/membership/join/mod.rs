@@ -154,7 +154,9 @@ impl JoinState {
         };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
         match leader {
-            Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.own_member_record()),
+            Some(leader) if leader == cx.config.id => {
+                append_member_record(cx, leader, cx.own_member_record())
+            }
             Some(leader) => cx.send_to(leader, message),
             None => {
                 if cx.links.connected().next().is_none() {
@@ -441,7 +443,7 @@ fn join_step_for_other_disk(
 }
 
 /// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
-pub(in crate::node) fn record_listing(cx: &mut Context, node: NodeId, listing: Listing) {
+pub(in crate::node) fn append_member_record(cx: &mut Context, node: NodeId, listing: Listing) {
     // Nothing would delete a listing that follows the removal of its member.
     let is_leaving =
         |raft: &raft::Raft| raft.has_pending_removal(node) || raft.membership().removed().contains(&node);

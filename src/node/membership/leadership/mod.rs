@@ -130,24 +130,24 @@ impl Leadership {
     ) {
         self.next_review_at = cx.now.next_period(cx.config.timing.election_timeout.start);
         cx.reports.expire_fitness(cx.now);
-        let is_on_probation = cx.now < self.probation.until && !cx.leads();
+        let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
         let may_take_over = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.priority > 0;
         self.reach.review(cx, has_priority, may_take_over);
         let own_fitness = if is_on_probation {
-            Fitness { last_delay: self.probation.delay, ..measured_fitness }
+            Fitness { delay_min: self.probation.delay, ..measured_fitness }
         } else if self.reach.is_below_leader(cx) {
             measured_fitness
         } else {
             Fitness { priority: self.priority, ..measured_fitness }
         };
-        if cx.leads() {
+        if cx.is_leader() {
             cx.record_fitness(cx.config.id, own_fitness);
             self.consider_resigning(cx, tracker, own_fitness, queued_commands);
         } else {
             self.report(cx, own_fitness);
         }
-        cx.reports.caught_up_at = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
+        cx.reports.caught_up_index = cx.indexes().map(|indexes| indexes.commit).unwrap_or_default();
     }
 
     /// Tells the leader, and all voters if they have to know of this node's priority.
@@ -181,7 +181,7 @@ impl Leadership {
         let successors = tracker.caught_up_successors(cx);
         let reaches_more = |node: NodeId| {
             self.reach.is_exceeded_by(node)
-                && cx.fitness_of(node).is_match_for(&own_fitness, timing, queued_commands)
+                && cx.fitness_of(node).could_keep_leadership_from(&own_fitness, timing, queued_commands)
         };
         let is_cut_off = successors.iter().any(|node| reaches_more(*node));
         let is_rival = |node: &&NodeId| {
@@ -224,7 +224,7 @@ impl Leadership {
         self.probation.was_cut_off = is_cut_off;
         // To yield to a higher priority is no failure.
         self.is_contending = unfitness.is_some();
-        cx.event(Event::Resigning { to: successor, unfitness });
+        cx.emit_event(Event::Resigning { to: successor, unfitness });
         cx.handle_raft(raft::Input::HandOver(successor));
     }
 }

@@ -56,7 +56,7 @@ impl Reach {
         let is_voter = cx.is_voter(cx.config.id);
         // A leader's report of the members that it misses is its request for this node's report.
         let requesting_leader = match cx.leader() {
-            Some(leader) if may_take_over && !cx.leads() && self.reports.contains_key(&leader) => {
+            Some(leader) if may_take_over && !cx.is_leader() && self.reports.contains_key(&leader) => {
                 Some(leader)
             }
             Some(_) | None => None,
@@ -64,12 +64,12 @@ impl Reach {
         // The first answers to a new leader are on their way.
         let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + validity(cx) <= cx.now);
         let should_measure =
-            if cx.leads() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
+            if cx.is_leader() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
         if !should_measure || !is_voter || !cx.can_send() {
             return;
         }
         self.measure(cx);
-        let recipients: Vec<NodeId> = if cx.leads() && !self.unreached.is_empty() {
+        let recipients: Vec<NodeId> = if cx.is_leader() && !self.unreached.is_empty() {
             other_voters(cx).into_iter().filter(|voter| !self.unreached.contains(voter)).collect()
         } else {
             requesting_leader.into_iter().collect()
@@ -81,7 +81,7 @@ impl Reach {
 
     /// Returns whether this follower misses a member that its leader reaches.
     pub(super) fn is_below_leader(&self, cx: &Context) -> bool {
-        if cx.leads() {
+        if cx.is_leader() {
             return false;
         }
         // A leader reports only if it misses a member.

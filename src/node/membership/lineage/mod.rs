@@ -133,7 +133,7 @@ impl Lineages {
 
     /// Checks whether a link to a node has shown the lineage of this node.
     fn has_confirmed_link(&self, cx: &Context, node: NodeId) -> bool {
-        cx.links.reaching(node).any(|name| !self.unconfirmed_links.contains(name))
+        cx.links.addresses_in_cluster(node).any(|name| !self.unconfirmed_links.contains(name))
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
@@ -233,7 +233,7 @@ impl Part for Lineages {
         if cx.lineage().is_some() {
             (!self.unconfirmed_links.is_empty() && cx.can_send()).then_some(self.next_greeting_at)
         } else {
-            (cx.metadata().feature_level() >= LINEAGE && cx.leads()).then_some(self.next_proposal_at)
+            (cx.metadata().feature_level() >= LINEAGE && cx.is_leader()).then_some(self.next_proposal_at)
         }
     }
 
@@ -256,13 +256,13 @@ impl Part for Lineages {
 
 /// Returns the problem about a member from before the recovery that still answers at its address.
 fn former_member_problem(cx: &Context) -> Option<Problem> {
-    let mut former_members = cx.cluster_state.loss()?.former.iter();
+    let mut former_members = cx.cluster_state.forced_recovery()?.former_members.iter();
     let (node, _) = former_members.find(|(node, address)| cx.links.node_at(address) == Some(**node))?;
     Some(Problem::OtherCluster { node: *node, lineage: None })
 }
 
 /// Checks whether this node handles a message from another lineage.
-pub(in crate::node) fn may_cross(cx: &Context, message: &PeerMessage) -> bool {
+pub(in crate::node) fn accepts_from_other_lineage(cx: &Context, message: &PeerMessage) -> bool {
     // A joining node would take the initial voters of the other cluster for those of its own.
     if cx.raft.is_none() { matches!(message, PeerMessage::Greeting(_)) } else { message.may_cross_lineages() }
 }
@@ -275,7 +275,7 @@ pub(super) fn send_greeting(cx: &mut Context, name: &PeerName) {
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.
 fn answer_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
-    for link in cx.links.leading_to(to).cloned().collect::<Vec<PeerName>>() {
+    for link in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
         send_greeting_over(cx, to, &link, Some(greeting));
     }
 }
@@ -285,7 +285,7 @@ fn send_greeting_over(cx: &mut Context, to: NodeId, link: &PeerName, responds_to
     let greeting = Greeting {
         lineage,
         // A joining node does not know the origin. It names a restore, whose ID alone displaces no member.
-        origin: cx.cluster_state.descent().map_or(Origin::Restore, |descent| descent.origin),
+        origin: cx.cluster_state.generation_info().map_or(Origin::Restore, |descent| descent.origin),
         initial_voters: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),
         dialed: responds_to.map_or(link, |greeting| &greeting.dialed).clone(),
@@ -301,7 +301,7 @@ fn send_greeting_over(cx: &mut Context, to: NodeId, link: &PeerName, responds_to
 fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
     let counts_this_node = greeting.knows_recipient && !cx.was_removed(from);
     let is_this_cluster_unrestored =
-        cx.cluster_state.descent().is_some_and(|own_lineage| own_lineage.origin != Origin::Restore);
+        cx.cluster_state.generation_info().is_some_and(|own_lineage| own_lineage.origin != Origin::Restore);
     let has_same_bootstrap = greeting.origin == Origin::Bootstrap
         && greeting.initial_voters.as_ref() == cx.formation.standing().cluster();
     counts_this_node && is_this_cluster_unrestored && has_same_bootstrap
@@ -310,7 +310,7 @@ fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
 /// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that
 /// has answered with another lineage.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
-    let mut routes = cx.links.reaching(node).chain(cx.links.temporary_address(node));
+    let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
     node == cx.config.id || routes.any(|name| name != address && !cx.links.is_foreign(name))
 }
 

@@ -242,7 +242,7 @@ impl OtherClusters {
     }
 
     /// Checks whether a message between members comes from another cluster, or may do so.
-    pub(in crate::node) fn is_from_other_cluster(
+    pub(in crate::node) fn screen_for_other_cluster(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -371,7 +371,7 @@ impl OtherClusters {
         if let Some(refusal) = self.split_brain_refusal(cx)
             && previous_refusal.as_ref() != Some(&refusal)
         {
-            cx.event(Event::FormationRefused(refusal));
+            cx.emit_event(Event::FormationRefused(refusal));
         }
     }
 
@@ -393,7 +393,7 @@ impl OtherClusters {
 
     /// Handles the report of another leader that the ages count as equal. A follower does not know its cluster's age.
     pub(in crate::node) fn handle_equal_ages(&mut self, cx: &mut Context, from: NodeId) {
-        if cx.leads() {
+        if cx.is_leader() {
             self.record_cluster_age(cx, from, cx.cluster_time());
         }
     }
@@ -458,7 +458,7 @@ impl OtherClusters {
             return Err(Rejection::YoungerCluster { member });
         }
         let is_observing =
-            cx.leads() && self.unknown_leaders.values().any(|observation| observation.is_running(cx));
+            cx.is_leader() && self.unknown_leaders.values().any(|observation| observation.is_running(cx));
         if is_observing { Err(Rejection::Busy) } else { Ok(()) }
     }
 }
@@ -537,7 +537,7 @@ fn send_to_members(cx: &mut Context, verdict: &PeerMessage) {
 ///
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
 fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
-    let address = cx.links.leading_to(foreign_node).next().cloned();
+    let address = cx.links.addresses_in_any_cluster(foreign_node).next().cloned();
     if let Some(address) = address
         && let Some(to) = cx.leader()
         && to != cx.config.id
@@ -548,7 +548,7 @@ fn report_to_leader(cx: &mut Context, foreign_node: NodeId) {
 
 /// Sends a node the time for which this cluster has had a leader.
 fn send_cluster_age(cx: &mut Context, to: NodeId) {
-    if cx.leads()
+    if cx.is_leader()
         && let Some(soft_state) = cx.soft_state()
     {
         let applied = Position { index: cx.applied, term: soft_state.term };
@@ -566,7 +566,7 @@ fn is_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
         ForeignNode::Older => Some(true),
         ForeignNode::Younger { until } => (cx.now < *until).then_some(false),
         ForeignNode::OtherInitialVoters(initial_voters, age) => {
-            if !cx.leads() {
+            if !cx.is_leader() {
                 return None;
             }
             let their_age = (*age)?.at(cx.now);

@@ -26,7 +26,7 @@ fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
 }
 
 /// A node speaks as the leader of a later term.
-fn leads(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
+fn claim_leadership(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
     let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
     says(node, from, Message::Raft(RaftMessage { to: id(1), term: Term::new(9), body }))
 }
@@ -62,7 +62,7 @@ fn answer_of(initial_voters: &[u64]) -> Message {
 fn keeps_leading(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
     let heartbeat = |_| {
         pass(node, 100);
-        leads(node, from)
+        claim_leadership(node, from)
     };
     (0..50).flat_map(heartbeat).collect()
 }
@@ -74,8 +74,8 @@ fn yields_to(member: u64) -> [(u64, Reply); 1] {
 #[test]
 fn leader_does_not_follow_unknown_leader_and_yields_to_its_cluster() {
     let mut node = established();
-    leads(&mut node, 9);
-    assert!(node.core.cx.leads(), "it has a majority, and knows every member");
+    claim_leadership(&mut node, 9);
+    assert!(node.core.cx.is_leader(), "it has a majority, and knows every member");
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::Busy))], "that may be over in a moment");
     let told = keeps_leading(&mut node, 9);
     let is_told = |message: &&Message| matches!(message, Message::Notice { to, .. } if *to == id(9));
@@ -91,7 +91,7 @@ fn younger_cluster_keeps_yielding_whether_the_older_one_sends_or_not() {
     keeps_leading(&mut node, 9);
     for _ in 0..400 {
         pass(&mut node, 100);
-        leads(&mut node, 9);
+        claim_leadership(&mut node, 9);
         assert_eq!(write(&mut node), yields_to(9));
     }
     pass(&mut node, 120_000);
@@ -133,7 +133,7 @@ fn follower_adopts_the_verdict_of_its_leader() {
 fn two_messages_of_a_deposed_leader_around_a_pause_are_no_evidence() {
     let mut node = established();
     for _ in 0..2 {
-        leads(&mut node, 9);
+        claim_leadership(&mut node, 9);
         pass(&mut node, 5000);
     }
     assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]));
@@ -184,8 +184,8 @@ fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
         let refusal = node.status().refusal;
         assert_matches!(refusal, Some(Refusal::TwoClusters { is_older, .. }) if is_older == Some(gives_way));
         assert_eq!(!write(&mut node).is_empty(), gives_way);
-        leads(&mut node, 9);
-        assert!(node.core.cx.leads(), "the other one's log is none of its business");
+        claim_leadership(&mut node, 9);
+        assert!(node.core.cx.is_leader(), "the other one's log is none of its business");
         says(&mut node, 9, answer_of(&[1, 2]));
         assert_eq!(node.status().refusal, None, "node 9 has joined this one");
     }

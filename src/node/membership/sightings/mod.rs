@@ -103,7 +103,7 @@ impl Sightings {
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter_map(Entry::command) {
             if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(entry) {
-                self.coexistence.note(generation, members);
+                self.coexistence.record(generation, members);
             }
         }
     }
@@ -137,14 +137,14 @@ impl Sightings {
     }
 
     /// Records that a node has answered with the lineage of this one.
-    pub(in crate::node) fn record_running(&mut self, cx: &Context, node: NodeId) {
+    pub(in crate::node) fn record_coexisting_member(&mut self, cx: &Context, node: NodeId) {
         if cx.is_member(node) {
             for (generation, _) in self
                 .later_generations
                 .iter()
                 .filter(|(_, later_generation)| cx.now < later_generation.expires_at)
             {
-                self.coexistence.note(*generation, [node]);
+                self.coexistence.record(*generation, [node]);
             }
             self.update_expects_halt(cx);
         }
@@ -161,7 +161,8 @@ impl Sightings {
         // The sender may have missed the removal of the displaced member.
         let removed_member = displaced.filter(|member| was_removed_by_operator(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
-        self.coexistence.note(generation, coexisting.iter().copied().chain(removed_member).filter(is_known));
+        self.coexistence
+            .record(generation, coexisting.iter().copied().chain(removed_member).filter(is_known));
         let known_coexisting = self.coexisting_members(cx, generation);
         if !known_coexisting.is_subset(&coexisting) && cx.can_send() {
             send(
@@ -239,7 +240,7 @@ impl Sightings {
             if self.later_generations.is_empty() {
                 self.next_review_at = cx.now + REVIEW_INTERVAL;
             }
-            self.coexistence.note(generation, [cx.config.id]);
+            self.coexistence.record(generation, [cx.config.id]);
             self.probe_unproven_members(cx, generation);
         }
         let later_generation = self.later_generations.entry(generation).or_default();
@@ -307,15 +308,20 @@ impl Sightings {
     }
 
     fn coexisting_members(&self, cx: &Context, generation: Generation) -> BTreeSet<NodeId> {
-        self.coexistence.beside(generation).chain(cx.cluster_state.coexistence().beside(generation)).collect()
+        self.coexistence
+            .members_beside(generation)
+            .chain(cx.cluster_state.coexistence().members_beside(generation))
+            .collect()
     }
 
     /// Greets the members that are not known to have run beside a generation.
     fn probe_unproven_members(&self, cx: &mut Context, generation: Generation) {
         let coexisting = self.coexisting_members(cx, generation);
         let unproven_members = cx.other_members().filter(|member| !coexisting.contains(member));
-        for link in
-            unproven_members.flat_map(|member| cx.links.reaching(member)).cloned().collect::<Vec<PeerName>>()
+        for link in unproven_members
+            .flat_map(|member| cx.links.addresses_in_cluster(member))
+            .cloned()
+            .collect::<Vec<PeerName>>()
         {
             send_greeting(cx, &link);
         }
@@ -325,12 +331,12 @@ impl Sightings {
     fn share_evidence(&self, cx: &mut Context, generation: Generation, displaced: Option<NodeId>) {
         let coexisting = self.coexisting_members(cx, generation);
         let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
-            && cx.cluster_state.coexistence().beside(generation).count() < coexisting.len();
+            && cx.cluster_state.coexistence().members_beside(generation).count() < coexisting.len();
         if displaced.is_some() {
             for member in reached_members(cx) {
                 send(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
-        } else if is_unrecorded && cx.leads() {
+        } else if is_unrecorded && cx.is_leader() {
             let entry = ControlEntry::Coexisted(generation, coexisting).seal(cx.cluster_time());
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_unrecorded && let Some(leader) = cx.leader() {
@@ -381,7 +387,11 @@ fn send(cx: &mut Context, to: NodeId, sighting: Sighting) {
 }
 
 fn reached_members(cx: &Context) -> Vec<NodeId> {
-    cx.links.reached().into_iter().filter(|node| cx.is_member(*node) && *node != cx.config.id).collect()
+    cx.links
+        .connected_nodes()
+        .into_iter()
+        .filter(|node| cx.is_member(*node) && *node != cx.config.id)
+        .collect()
 }
 
 /// Returns the address at which a member has run. One that was only added has none, and an initial member registers before it is listed.
@@ -400,7 +410,7 @@ fn was_removed_by_operator(cx: &Context, node: NodeId) -> bool {
 
 /// Checks whether this cluster's own recovery or restore has left a node behind.
 fn was_left_behind(cx: &Context, node: NodeId) -> bool {
-    cx.cluster_state.loss().is_some_and(|loss| loss.former.contains_key(&node))
+    cx.cluster_state.forced_recovery().is_some_and(|loss| loss.former_members.contains_key(&node))
 }
 
 #[cfg(test)]

@@ -184,7 +184,7 @@ fn copy_that_has_run_beside_its_original_stays_a_copy_across_restarts() {
     cluster.ask(2, Caller::Operator, NodeRequest::Snapshot.into());
     let snapshot = cluster.disk(2).durable.snapshot.clone().unwrap();
     let (state, _) = ClusterState::restore(&snapshot.state).unwrap();
-    assert_eq!(state.coexistence().beside(later_lineage(&cluster).generation()).count(), 3);
+    assert_eq!(state.coexistence().members_beside(later_lineage(&cluster).generation()).count(), 3);
     for node in 1..=3 {
         cluster.stop(node);
     }

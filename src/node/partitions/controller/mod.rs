@@ -64,7 +64,7 @@ impl ControllerHost {
             controller.hear(cx.now, heartbeat, metadata);
             return None;
         }
-        cx.leads().then_some(heartbeat.registration)
+        cx.is_leader().then_some(heartbeat.registration)
     }
 
     /// Appends the ISR changes that a leader of partitions proposes.
@@ -158,7 +158,7 @@ impl Part for ControllerHost {
             self.search_job.get_or_insert(JobId::at(cx.now));
         }
         if review.is_braking && !self.is_braking {
-            cx.event(Event::ManySeemGone);
+            cx.emit_event(Event::ManySeemGone);
         }
         self.is_braking = review.is_braking;
         for command in review.commands {
@@ -171,7 +171,7 @@ impl Part for ControllerHost {
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
         *self = ControllerHost::default();
-        if cx.leads()
+        if cx.is_leader()
             && let Some(settings) = settings
         {
             let mut controller = Controller::start(settings, cx.now);

@@ -169,7 +169,7 @@ impl Repair {
     fn report_damage(&mut self, cx: &mut Context, reason: String) {
         if self.reported_at.is_none_or(|reported_at| reported_at + REPORT_INTERVAL <= cx.now) {
             self.reported_at = Some(cx.now);
-            cx.event(Event::RecordsUnreadable { reason });
+            cx.emit_event(Event::RecordsUnreadable { reason });
         }
     }
 
@@ -400,7 +400,7 @@ impl Repair {
                 self.mark_readable(cx, partition, offsets.clone());
                 self.repaired_batches = self.repaired_batches.saturating_add(batch_count);
                 if batch_count > 0 {
-                    cx.event(Event::RecordsRepaired { partition, offsets, from });
+                    cx.emit_event(Event::RecordsRepaired { partition, offsets, from });
                 }
             }
             (

@@ -76,7 +76,7 @@ impl LoggedPolicy {
     }
 
     /// Records that the end of sessions at an index is applied.
-    pub(in crate::node) fn termination_applied(&mut self, index: LogIndex) {
+    pub(in crate::node) fn on_termination_applied(&mut self, index: LogIndex) {
         self.terminations.remove(&index);
     }
 
@@ -94,12 +94,12 @@ impl LoggedPolicy {
         let lost_changes = self.pending.split_off(&first_lost_index);
         if !lost_changes.is_empty() {
             // The remaining changes are all later than the lowest index, so they are applied again.
-            self.begin_with(applied_policy, LogIndex::default());
+            self.reset_to_applied(applied_policy, LogIndex::default());
         }
     }
 
     /// Starts again from the policy at an applied index.
-    pub(in crate::node) fn begin_with(&mut self, applied_policy: &Policy, applied_index: LogIndex) {
+    pub(in crate::node) fn reset_to_applied(&mut self, applied_policy: &Policy, applied_index: LogIndex) {
         self.pending = self.pending.split_off(&applied_index.next());
         self.terminations.retain(|index| *index > applied_index);
         self.policy = applied_policy.clone();

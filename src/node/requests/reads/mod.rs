@@ -111,7 +111,7 @@ impl Reads {
     /// Queues another node's request for a read index, or drops it if too many wait.
     ///
     /// The other node rejects its reads when it gets no answer in time.
-    pub(in crate::node) fn queue_for(&mut self, cx: &Context, from: NodeId, call: CallId) {
+    pub(in crate::node) fn queue_for_peer(&mut self, cx: &Context, from: NodeId, call: CallId) {
         if self.queued_readers.len() < cx.config.limits.reads_max {
             self.queued_readers.push(Reader::Node(from, call));
         }
@@ -126,7 +126,7 @@ impl Reads {
             return None;
         }
         let readers = core::mem::take(&mut self.queued_readers);
-        if cx.leads() {
+        if cx.is_leader() {
             return Some(self.open_round(cx, readers, next_lease(cx)));
         }
         let leader = cx.leader();

@@ -72,7 +72,7 @@ impl WaitingQueries {
     }
 
     /// Returns the queries that have begun to wait since the last call, and still do.
-    pub(in crate::node) fn drain_new(&mut self) -> impl Iterator<Item = RequestId> {
+    pub(in crate::node) fn take_new_request_ids(&mut self) -> impl Iterator<Item = RequestId> {
         let reported_number = core::mem::replace(&mut self.last_reported_number, self.last_number);
         self.waiting.iter_from(reported_number + 1).map(|(_, waiting)| waiting.id)
     }
@@ -88,7 +88,7 @@ impl WaitingQueries {
     }
 
     /// Returns the index, if the keys that change after it are needed.
-    pub(in crate::node) fn watched(&self, after: LogIndex) -> Option<LogIndex> {
+    pub(in crate::node) fn watched_after(&self, after: LogIndex) -> Option<LogIndex> {
         (!self.waiting.is_empty()).then_some(after)
     }
 

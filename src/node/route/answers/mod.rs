@@ -114,14 +114,16 @@ impl Core<'_> {
             ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
-                let State { metadata_cache, watchers, .. } = &mut self.state;
+                let State { metadata_cache, metadata_watchers: watchers, .. } = &mut self.state;
                 let Some(state) = metadata_cache.encoded(&self.cx, watchers, id) else {
                     // The cache replies when a job has encoded the metadata.
                     return true;
                 };
                 Reply::Metadata { applied: self.cx.applied, state }
             }
-            ReadRequest::MetadataChanges { after } => self.state.watchers.changes_after(&mut self.cx, after),
+            ReadRequest::MetadataChanges { after } => {
+                self.state.metadata_watchers.changes_after(&mut self.cx, after)
+            }
             ReadRequest::Status => Reply::Status(Box::new(self.status())),
             ReadRequest::Entries { from, limit } => self.entries_reply(from, limit),
             ReadRequest::Answered(reply) => *reply,
@@ -218,13 +220,13 @@ impl Core<'_> {
 
     /// A query cannot change the state, so its panic fails only the query.
     fn reject_panicked(&mut self, reason: String) -> Reply {
-        self.cx.event(Event::QueryPanicked { reason: reason.clone() });
+        self.cx.emit_event(Event::QueryPanicked { reason: reason.clone() });
         self.cx.reject(Rejection::QueryPanicked(reason))
     }
 
     /// Hands a query on a frozen copy to the driver.
     fn begin_frozen_query(&mut self, id: RequestId, frozen_copy: Frozen) {
-        let job = self.state.executor.next_frozen();
+        let job = self.state.executor.allocate_frozen_job_id();
         let not_run_result = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
         let is_admitted = self.state.executor.begin_frozen(job, id, self.cx.applied);
         if !is_admitted {
@@ -256,7 +258,7 @@ impl Core<'_> {
             FrozenOutcome::Panicked(message) => self.reject_panicked(message),
             FrozenOutcome::Failed(reason) => {
                 self.cx.database.record_failure(self.cx.now, DatabaseReader::Query);
-                self.cx.event(Event::QueryFailed { reason });
+                self.cx.emit_event(Event::QueryFailed { reason });
                 self.cx.reject(Rejection::Busy)
             }
             FrozenOutcome::NotRun => self.cx.reject(Rejection::Busy),

@@ -190,7 +190,10 @@ fn encoded_metadata_is_cached_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
     let encoded = |node: &mut Node<KeyValue>| {
         let Core { cx, state, .. } = node.core_mut();
-        state.metadata_cache.encoded(cx, &state.watchers, RequestId::new(1)).expect("it is written here")
+        state
+            .metadata_cache
+            .encoded(cx, &state.metadata_watchers, RequestId::new(1))
+            .expect("it is written here")
     };
     let first = encoded(&mut node);
     let again = encoded(&mut node);

@@ -30,7 +30,7 @@ pub(in crate::node) fn verified_snapshot(
     cluster_state: &ClusterState,
     frozen_copy: Result<(Frozen, Option<Decoder>), RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
-    let snapshot = cluster_state.snapshot_later();
+    let snapshot = cluster_state.deferred_snapshot();
     let version = cluster_state.version();
     move || {
         let (state, verifier) = frozen_copy?;

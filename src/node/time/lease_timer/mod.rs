@@ -55,7 +55,7 @@ pub(in crate::node) struct LeaseTimer {
 
 /// Returns the deadline of the state machine, if the cluster has timers.
 fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
-    if cx.metadata().feature_level() >= TIMERS { cx.timer } else { None }
+    if cx.metadata().feature_level() >= TIMERS { cx.state_machine_deadline } else { None }
 }
 
 /// Returns the time at which the log is to record the time again, if a deadline is pending.
@@ -78,12 +78,12 @@ impl LeaseTimer {
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
     pub(in crate::node) fn announce_time_soon(&mut self, cx: &Context) {
         self.must_announce_time =
-            self.has_queries && cx.leads() && cx.metadata().feature_level() >= SHARED_TIME;
+            self.has_queries && cx.is_leader() && cx.metadata().feature_level() >= SHARED_TIME;
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
     pub(in crate::node) fn is_durable(&self, cx: &Context) -> bool {
-        !cx.leads() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
+        !cx.is_leader() || cx.indexes().is_none_or(|indexes| indexes.persisted >= self.awaited_index)
     }
 
     /// Returns the number of timer entries that this leader has appended, and that may still make a call.
@@ -163,7 +163,7 @@ impl Part for LeaseTimer {
 
     fn handle_leave(&mut self, cx: &mut Context) {
         let is_time_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
-        if cx.leads() && (is_time_observed || next_checkpoint(cx).is_some()) {
+        if cx.is_leader() && (is_time_observed || next_checkpoint(cx).is_some()) {
             self.append_time(cx);
         }
     }

@@ -190,7 +190,7 @@ impl Part for Registrations {
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all initial voters understand, as
 /// far as they have registered.
 fn initial_feature_level(cx: &Context) -> Option<u16> {
-    if !cx.leads() || !is_new_cluster(cx) {
+    if !cx.is_leader() || !is_new_cluster(cx) {
         return None;
     }
     let registered_levels = cx.metadata().nodes().map(|(_, record)| record.features);

@@ -16,7 +16,7 @@ use crate::base::rng::Seed;
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::cluster_state::session::{Applied, ClusterTime, Ticket};
-use crate::node::node_core::Core;
+use crate::node::parts::node_core::Core;
 use crate::node::tests::{config, elected, formed, hear, id, messages, replies, settle};
 use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Reply, Request, StartError};
 use crate::node::{Config, Node, Partitioning};

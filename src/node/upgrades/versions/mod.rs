@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::features::is_raising_first_level;
-use crate::application::rules::Next;
+use crate::application::rules::NextVersion;
 use crate::application::state_machine::{OtherRules, RestoreError, Rules, RulesInForce, StateMachine};
 use crate::base::features::MACHINE_VERSIONS;
 use crate::base::id::{BootId, NodeId};
@@ -218,7 +218,7 @@ impl BinaryVersions {
             next_request_at: cx.now,
         };
         self.peer_binaries.insert(from, binary);
-        if cx.leads() {
+        if cx.is_leader() {
             self.next_check_at = cx.now;
         }
         if cx.raft.is_none() {
@@ -227,7 +227,7 @@ impl BinaryVersions {
     }
 
     /// Checks whether a node with another state machine acts as a member, and reports it.
-    pub(in crate::node) fn is_from_other_machine(
+    pub(in crate::node) fn screen_for_other_machine(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -291,7 +291,7 @@ impl BinaryVersions {
 
     fn report_other_machine(&self, cx: &mut Context) {
         if let Some(refusal) = self.other_machine_refusal(cx) {
-            cx.event(Event::FormationRefused(refusal));
+            cx.emit_event(Event::FormationRefused(refusal));
         }
     }
 
@@ -340,12 +340,12 @@ impl BinaryVersions {
         Some(compatibility)
     }
 
-    fn next_rules(&self, cx: &Context) -> Next {
+    fn next_rules(&self, cx: &Context) -> NextVersion {
         self.rules_after(cx, cx.cluster_state.rules())
     }
 
-    fn rules_after(&self, cx: &Context, in_force: Option<&RulesInForce>) -> Next {
-        let Some(membership) = cx.membership() else { return Next::None };
+    fn rules_after(&self, cx: &Context, in_force: Option<&RulesInForce>) -> NextVersion {
+        let Some(membership) = cx.membership() else { return NextVersion::None };
         let member_rules: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
         self.own.next(in_force, &member_rules, is_new_cluster(cx))
     }
@@ -354,8 +354,8 @@ impl BinaryVersions {
     /// its own, so that the state machine is called for every step.
     fn append_versions(&mut self, cx: &mut Context, first_rules: RulesInForce) {
         let next_ready_rules = |last_rules: &RulesInForce| match self.rules_after(cx, Some(last_rules)) {
-            Next::Ready(next_rules) if awaits_first_command(cx) => Some(next_rules),
-            Next::Ready(_) | Next::Waits(_) | Next::None => None,
+            NextVersion::Ready(next_rules) if awaits_first_command(cx) => Some(next_rules),
+            NextVersion::Ready(_) | NextVersion::Unsupported(_) | NextVersion::None => None,
         };
         let versions: Vec<_> =
             core::iter::successors(Some(first_rules), next_ready_rules).take(VERSIONS_AT_ONCE).collect();
@@ -386,7 +386,7 @@ impl BinaryVersions {
     /// Returns the members that are not known to support these rules.
     fn members_lacking(&self, cx: &Context, next_rules: &RulesInForce) -> Vec<NodeId> {
         let lacks_rules =
-            |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next_rules));
+            |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.can_activate(next_rules));
         let Some(membership) = cx.membership() else { return Vec::new() };
         membership.members().filter(lacks_rules).collect()
     }
@@ -397,8 +397,8 @@ impl BinaryVersions {
             return Vec::new();
         }
         match self.next_rules(cx) {
-            Next::Waits(next_rules) => self.members_lacking(cx, &next_rules),
-            Next::None | Next::Ready(_) => Vec::new(),
+            NextVersion::Unsupported(next_rules) => self.members_lacking(cx, &next_rules),
+            NextVersion::None | NextVersion::Ready(_) => Vec::new(),
         }
     }
 
@@ -414,7 +414,7 @@ impl BinaryVersions {
         }
         let last_rules = self.last_appended.as_ref().or(cx.cluster_state.rules());
         let has_next_version =
-            last_rules.is_none() || matches!(self.rules_after(cx, last_rules), Next::Ready(_));
+            last_rules.is_none() || matches!(self.rules_after(cx, last_rules), NextVersion::Ready(_));
         let is_new_leader = cx
             .leadership_start
             .is_some_and(|start| cx.now < start.at + cx.election_timeout() * VERSION_WAIT_FACTOR);
@@ -435,7 +435,7 @@ impl BinaryVersions {
 impl Part for BinaryVersions {
     /// Returns the time at which this leader looks for the next version.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let has_next_version = cx.leads()
+        let has_next_version = cx.is_leader()
             && cx.metadata().feature_level() >= MACHINE_VERSIONS
             && self.own.is_ahead_of(cx.cluster_state.rules());
         has_next_version.then_some(self.next_check_at)
@@ -454,9 +454,9 @@ impl Part for BinaryVersions {
             return;
         }
         match self.next_rules(cx) {
-            Next::None => {}
-            Next::Ready(next_rules) => self.append_versions(cx, next_rules),
-            Next::Waits(next_rules) => {
+            NextVersion::None => {}
+            NextVersion::Ready(next_rules) => self.append_versions(cx, next_rules),
+            NextVersion::Unsupported(next_rules) => {
                 for node in self.members_lacking(cx, &next_rules) {
                     self.request_introduction(cx, node);
                 }

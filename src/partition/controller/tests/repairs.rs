@@ -95,7 +95,7 @@ fn damaged_partitions_give_way_to_the_others_until_they_are_repaired() {
     let mut world = survivor(6);
     world.copies = false;
     world.pass(SECOND * 30);
-    world.damaged = world.metadata.moving().map(|(id, _)| id).collect();
+    world.damaged = world.metadata.reassigning().map(|(id, _)| id).collect();
     assert!(!world.damaged.is_empty());
     world.pass(SECOND * 7);
     world.copies = true;

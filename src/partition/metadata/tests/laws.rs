@@ -181,7 +181,7 @@ fn check_detects_a_wrong_derived_index() {
     let damages: [fn(&mut Metadata, PartitionId); 5] = [
         |metadata, _| metadata.partitions_by_node.clear(),
         |metadata, partition| metadata.leaderless.extend([partition]),
-        |metadata, partition| metadata.moving.extend([partition]),
+        |metadata, partition| metadata.reassigning.extend([partition]),
         |metadata, _| metadata.lagging.extend([(id(1), 1)]),
         |metadata, _| metadata.partitions += 1,
     ];

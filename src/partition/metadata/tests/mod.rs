@@ -551,7 +551,7 @@ fn command_cost_counts_examined_partitions() {
     let examined = |world: &mut World, command| {
         let before = world.metadata.partitions();
         let (answer, deltas) = world.run_with_deltas(command);
-        world.metadata.examined(&answer, &deltas, before)
+        world.metadata.examined_partition_count(&answer, &deltas, before)
     };
     let mut late = world.alteration(&[1, 2]);
     late.partition.number = 7;

@@ -602,7 +602,7 @@ fn decode_records(
         }
         decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
     };
-    items.extend(Consumed::place(batch, records, from));
+    items.extend(Consumed::with_offsets(batch, records, from));
     Ok(())
 }
 

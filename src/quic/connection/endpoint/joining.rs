@@ -70,7 +70,7 @@ impl Endpoint {
     }
 
     /// Fills `bytes` from the random source of TLS.
-    pub(in crate::quic) fn fill_randomly(
+    pub(in crate::quic) fn fill_random(
         &self,
         bytes: &mut [u8],
     ) -> Result<(), rustls::crypto::GetRandomFailed> {
@@ -80,7 +80,7 @@ impl Endpoint {
     /// Returns the hash of the authority above the certificate of this endpoint.
     ///
     /// A root comes first, so that a token outlives an intermediate CA.
-    pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
+    pub(in crate::quic) fn own_authority_hash(&self) -> Option<AuthorityHash> {
         let TlsSource { settings, mut credentials } = self.tls_source();
         let mut candidates = core::mem::take(&mut credentials.authorities);
         candidates.sort_by_key(|authority| !is_self_signed(authority));

@@ -11,7 +11,7 @@ use super::cluster::BoxFuture;
 use super::error::OnlineBackupError;
 use super::log_copy::{Copier, CopyError, LogCopy, Replicas, StepResult};
 use super::output::Output;
-use crate::base::first::first_of;
+use crate::base::first::take_first_ready;
 use crate::base::id::{LogIndex, PartitionId, TopicId};
 use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
@@ -128,7 +128,7 @@ impl RecordCopier<'_> {
             if self.running_steps.is_empty() {
                 return Ok(());
             }
-            match first_of(&mut self.running_steps).await? {
+            match take_first_ready(&mut self.running_steps).await? {
                 (copy, Ok(changes)) => {
                     let partition = copy.partition;
                     self.on_progress(copy)?;

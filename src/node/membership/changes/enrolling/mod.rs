@@ -64,7 +64,7 @@ pub(in crate::node) fn answer_enrollment(
         }
         EnrollmentRequest::Preview(joiner) if cx.leader().is_some() => preview(cx, &joiner),
         EnrollmentRequest::Preview(_) => return cx.reject(cx.not_leader()),
-        _ if !cx.leads() => return cx.reject(cx.not_leader()),
+        _ if !cx.is_leader() => return cx.reject(cx.not_leader()),
         _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(EnrollmentResponse::Pending),
         _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         EnrollmentRequest::Tokens => {
