@@ -59,6 +59,7 @@ impl Cluster {
             client.expect_lineage(lineage);
         }
         if let Some(file) = &self.node {
+            // Tells the client what the node's files know about its cluster.
             file.direct(&client);
         }
         Ok(client)
@@ -81,25 +82,9 @@ impl Access {
 
     /// Reads the files that the options name.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
-        let client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
-        let is_node = !ClientFile::is_at(&self.config) && (client_file.is_none() || self.config.exists());
-        if !is_node {
-            let path = client_file.unwrap_or(&self.config);
-            if *path != self.config && self.config != Path::new(crate::file::default()) {
-                static WARNED: Once = Once::new();
-                WARNED.call_once(|| {
-                    eprintln!("warning: --config is ignored, because --operator names a client's file")
-                });
-            }
-            let mut files = CredentialFiles::single(path);
-            if client_file.is_none()
-                && let Some(key_stem) = &self.operator
-            {
-                files.certificate = key_stem.with_added_extension("pem");
-                files.key = key_stem.with_added_extension("key");
-            }
-            let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
-            return Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None });
+        let operator_client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
+        if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
+            return self.cluster_from_client_file(operator_client_file);
         }
         let node = crate::file::read(&self.config)?;
         let tls = &node.runnable.tls;
@@ -117,12 +102,32 @@ impl Access {
         })
     }
 
+    /// Reads the client's file that `--operator` names, or else the one that `--config` names.
+    fn cluster_from_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<Cluster, Failure> {
+        let path = operator_client_file.unwrap_or(&self.config);
+        if *path != self.config && self.config != Path::new(crate::file::default()) {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| {
+                eprintln!("warning: --config is ignored, because --operator names a client's file")
+            });
+        }
+        let mut files = CredentialFiles::single(path);
+        if operator_client_file.is_none()
+            && let Some(key_stem) = &self.operator
+        {
+            files.certificate = key_stem.with_added_extension("pem");
+            files.key = key_stem.with_added_extension("key");
+        }
+        let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
+        Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None })
+    }
+
     /// Opens a client that discovers the leader. If no quorum answers it soon, that is reported on standard error.
     pub fn client(&self) -> Result<Client, Failure> {
         self.client_with(TIMEOUT)
     }
 
-    /// Opens such a client for a command that has another default for `--timeout`.
+    /// Like [`Access::client`], for a command that has another default for `--timeout`.
     pub fn client_with(&self, default: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
         let timeout = self.timeout.unwrap_or(default);

@@ -143,6 +143,7 @@ impl Options {
             match self.back_up_other_members(&node, out).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
+                // A stream cannot be begun again, and with an operator certificate a partial backup is not wanted.
                 Err(OnlineFailure::Incomplete(failure))
                     if out.is_none() || !self.uses_node_certificate(config) =>
                 {
@@ -236,8 +237,12 @@ impl Options {
     fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
         let config = self.data_dir.config().unwrap_or(Path::new(file::default()));
         let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config));
-        let mut candidates = self.operator.as_deref().into_iter().chain([config]);
-        if let Some(path) = candidates.find(|path| ClientFile::is_at(path)) {
+        let client_file = match self.operator.as_deref() {
+            Some(path) if ClientFile::is_at(path) => Some(path),
+            _ if ClientFile::is_at(config) => Some(config),
+            _ => None,
+        };
+        if let Some(path) = client_file {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let client = self.open(
                 CredentialFiles::single(path),
@@ -300,7 +305,7 @@ impl Options {
     }
 }
 
-/// Names the partitions for which a backup waits. One that merely has much to copy stays silent.
+/// Names the partitions for which a backup waits. A backup that merely has much to copy stays silent.
 async fn announce_leaderless(client: Client) {
     sleep(NOTICE_AFTER).await;
     let Ok((_, metadata)) = client.metadata().await else { return };
@@ -323,8 +328,10 @@ fn advice(node: &NodeFile) -> Result<String, Failure> {
     ))
 }
 
+/// Returns whether some partition is complete on no other node.
 fn has_only_copy(node: &NodeFile, metadata: &Metadata) -> bool {
-    metadata.partitions_lost_with(node.settings.node_id, |_| true).next().is_some()
+    let all_others_stay = |_| true;
+    metadata.partitions_lost_with(node.settings.node_id, all_others_stay).next().is_some()
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.

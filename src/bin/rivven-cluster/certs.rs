@@ -43,7 +43,9 @@ pub fn make(options: &Options) -> Result<(), Failure> {
         .map_err(|error| Failure(format!("cannot create {}: {error}", directory.display())))?;
     let authority = if Authority::exists(directory) {
         let authority = Authority::read(directory)?;
-        if let Some(name) = authority.name().filter(|name| name != options.cluster.as_str()) {
+        if let Some(name) = authority.name()
+            && name != options.cluster.as_str()
+        {
             return Err(Failure(format!(
                 "the CA in {} belongs to cluster {name:?}, whose client and operator certificates would be \
                  overwritten; use another directory for cluster {:?}",
@@ -101,5 +103,6 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
 
 /// Returns whether every user may read a file.
 pub fn is_world_readable(path: &Path) -> bool {
-    path.metadata().is_ok_and(|found| found.is_file() && found.mode() & 0o004 != 0)
+    const READABLE_BY_OTHERS: u32 = 0o004;
+    path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.mode() & READABLE_BY_OTHERS != 0)
 }

@@ -35,8 +35,19 @@ pub struct Options {
     timeout: Duration,
 }
 
-/// What was checked, and what was found or is wrong.
-type Finding = (String, Result<String, String>);
+/// The result of one check.
+struct Finding {
+    /// What was checked.
+    subject: String,
+    /// What was found, or what is wrong.
+    result: Result<String, String>,
+}
+
+impl Finding {
+    fn new(subject: String, result: Result<String, String>) -> Finding {
+        Finding { subject, result }
+    }
+}
 
 pub async fn check(options: &Options) -> Result<(), Failure> {
     let file = crate::file::read(&options.config)?;
@@ -50,9 +61,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
     let mut problems = 0;
     let names = announced("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
-    for (subject, found) in check_host(&file, credentials).into_iter().chain(names) {
-        match found {
-            Ok(found) => eprintln!("{subject}: {found}"),
+    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(names) {
+        match result {
+            Ok(description) => eprintln!("{subject}: {description}"),
             Err(problem) => {
                 problems += 1;
                 eprintln!("PROBLEM    {subject}: {problem}");
@@ -70,8 +81,8 @@ pub async fn warn(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
     let names = timeout(SLOW_LOOKUP, check_names(&file, Duration::MAX)).await.unwrap_or_default();
-    for (subject, found) in check_host(&file, Ok(credentials)).into_iter().chain(names) {
-        if let Some(problem) = found.err() {
+    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(names) {
+        if let Err(problem) = result {
             eprintln!("warning: {subject}: {problem}");
         }
     }
@@ -81,11 +92,12 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
     let NodeFile { settings, runnable, authority, .. } = file;
     let certificate = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
         credentials.verify().map_err(|error| error.to_string())?;
-        let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), false);
+        let bootstraps = false;
+        let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), bootstraps);
         launch.check().map_err(|error| error.to_string())?;
         Ok(credentials.identity().to_string())
     });
-    let mut findings = vec![(redact(&runnable.tls.cert.display().to_string()), certificate)];
+    let mut findings = vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate)];
     let credentials = credentials.ok();
     // Only the certificate tells to which cluster the data must belong.
     let data = credentials.as_ref().map(|credentials| file.data_state(&credentials.identity().cluster));
@@ -97,27 +109,30 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
         Err(error) => Err(format!("cannot listen on this address: {error}")),
     };
     let udp = |address| Environment::system(address).map(drop);
-    findings.push((format!("bind_address {}", settings.bind_address), port(settings.bind_address, udp)));
+    findings.push(Finding::new(
+        format!("bind_address {}", settings.bind_address),
+        port(settings.bind_address, udp),
+    ));
     if let Some(gossip) = &settings.gossip {
         let address = SocketAddr::new(settings.bind_address.ip(), gossip.bind_port);
-        findings.push((format!("gossip.bind_port {}", gossip.bind_port), port(address, udp)));
+        findings.push(Finding::new(format!("gossip.bind_port {}", gossip.bind_port), port(address, udp)));
     }
     if let Some(address) = settings.metrics_address {
-        findings.push((
+        findings.push(Finding::new(
             format!("metrics_address {address}"),
-            port(address, |it| TcpListener::bind(without_missing_ipv6(it)).map(drop)),
+            port(address, |address| TcpListener::bind(without_missing_ipv6(address)).map(drop)),
         ));
     }
-    let data = data.map_or_else(
-        || check_writable(&runnable.data_dir).map(|()| "this user can write to it".to_owned()),
-        |data| check_data(file, &data),
-    );
-    findings.push((format!("data_dir {}", runnable.data_dir.display()), data));
+    let data_dir_result = match data {
+        Some(data) => check_data(file, &data),
+        None => check_writable(&runnable.data_dir).map(|()| "this user can write to it".to_owned()),
+    };
+    findings.push(Finding::new(format!("data_dir {}", runnable.data_dir.display()), data_dir_result));
     if let Some(credentials) = &credentials
         && Authority::exists(authority)
     {
         let result = check_authority(authority, credentials).map(|()| "it can sign joining nodes".to_owned());
-        findings.push((authority.display().to_string(), result));
+        findings.push(Finding::new(authority.display().to_string(), result));
     }
     findings
 }
@@ -192,12 +207,16 @@ async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));
     let advertised = format!("advertise_address {}", own.advertise_address);
-    let names = file.own_address().ok().map(|own| (advertised.clone(), own)).into_iter().chain(peers);
+    let mut names = Vec::new();
+    if let Ok(own_address) = file.own_address() {
+        names.push((advertised.clone(), own_address));
+    }
+    names.extend(peers);
     let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
-    let lookups: Vec<_> = names.map(|(subject, name)| (subject, look_up(name))).collect();
+    let lookups: Vec<_> = names.into_iter().map(|(subject, name)| (subject, look_up(name))).collect();
     let mut findings = Vec::new();
     for (subject, lookup) in lookups {
-        findings.push((subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
+        findings.push(Finding::new(subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
     }
     let problem = if let Err(error) = file.own_address() {
         error.to_string()
@@ -214,7 +233,7 @@ async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     } else {
         return findings;
     };
-    findings.push((advertised, Err(problem)));
+    findings.push(Finding::new(advertised, Err(problem)));
     findings
 }
 
@@ -232,12 +251,11 @@ async fn resolve(name: PeerName, bind: SocketAddr, time_limit: Duration) -> Resu
         let advice = format!("use bind_address \"[::]:{}\" for both", bind.port());
         return Err(format!("{first} and bind_address {bind} are of different IP versions: {advice}"));
     }
-    let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     if found.is_empty() {
         return Err("DNS returned no address".to_owned());
     }
     let took = began.elapsed();
-    let mut text = found.join(", ");
+    let mut text = found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if took > SLOW_LOOKUP {
         text += &format!(" (after {} s: is the first name server down?)", took.as_secs());
     }

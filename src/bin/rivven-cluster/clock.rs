@@ -21,7 +21,8 @@ pub fn timestamp() -> String {
 
 /// Returns the time of day in a [`timestamp`], as `12:34:56`.
 pub fn time_of_day(timestamp: &str) -> &str {
-    timestamp.get(11..19).unwrap_or(timestamp)
+    let start = "2026-05-01T".len();
+    timestamp.get(start..start + "12:34:56".len()).unwrap_or(timestamp)
 }
 
 /// Rounds a number of seconds to a unit of which it has at least two.

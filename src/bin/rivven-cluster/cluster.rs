@@ -146,11 +146,19 @@ impl Cluster {
         Ok(process.kill().await?)
     }
 
-    /// Pauses a process (SIGSTOP), or resumes it (SIGCONT).
-    pub async fn pause(&self, node: u64, is_paused: bool) -> Result<(), Failure> {
+    /// Pauses a process with SIGSTOP.
+    pub async fn pause(&self, node: u64) -> Result<(), Failure> {
+        self.send_signal(node, "-STOP").await
+    }
+
+    /// Resumes a paused process with SIGCONT.
+    pub async fn resume(&self, node: u64) -> Result<(), Failure> {
+        self.send_signal(node, "-CONT").await
+    }
+
+    async fn send_signal(&self, node: u64, signal: &str) -> Result<(), Failure> {
         let process = self.processes.get(&node).and_then(Child::id);
         let process = process.ok_or_else(|| Failure(format!("node {node} is not running")))?;
-        let signal = if is_paused { "-STOP" } else { "-CONT" };
         let sent = Command::new("kill").arg(signal).arg(process.to_string()).status().await?;
         if sent.success() { Ok(()) } else { Err(Failure(format!("cannot send a signal to node {node}"))) }
     }
@@ -224,6 +232,7 @@ impl Cluster {
     /// Opens a client that knows all nodes.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
         let mut addresses: Vec<PeerName> = self.names.values().cloned().collect();
+        // The leader comes first.
         addresses.sort_by_key(|address| Some(address) != self.leader.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
         Ok(Client::open(&environment, &self.credentials(caller)?, ClientConfig { addresses, timeout })?)

@@ -23,7 +23,7 @@ pub fn default() -> &'static OsStr {
 /// Reads the file of a node. If there is none at the path, the error says what to use.
 pub fn read(path: &Path) -> Result<NodeFile, Failure> {
     NodeFile::read(path).map_err(|error| {
-        if path.try_exists().is_ok_and(|exists| !exists) {
+        if matches!(path.try_exists(), Ok(false)) {
             Failure(format!(
                 "{error}; set up a node with `init` or `join`, or name another file with --config or RIVVEN_CONFIG"
             ))

@@ -142,8 +142,11 @@ pub fn parse_reachable_address(text: &str) -> Result<PeerName, String> {
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
     let InitOptions { cluster, address, reuse_ca, target } = options;
-    let (folder, node) = target.open(false, true)?;
+    let is_learner = false;
+    let runs_here = true;
+    let (folder, node) = target.open(is_learner, runs_here)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
+    // Creates the cluster with its founding record.
     let token = folder.found(cluster, address, &node)?;
     check::warn(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));

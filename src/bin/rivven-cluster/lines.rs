@@ -43,6 +43,7 @@ pub struct Lines {
     report: fn(u64) -> String,
     /// Empty until the thread was started.
     queue: OnceLock<SyncSender<Message>>,
+    /// Number of lines that were dropped since the last report.
     lost: AtomicU64,
 }
 

@@ -88,6 +88,8 @@ struct Arguments {
     command: Command,
 }
 
+/// Exit code for an invalid command line, as clap has it.
+const INVALID_USAGE: u8 = 2;
 const EXIT_CODES: &str = "\
 Exit codes: 0 success, 1 failure, 2 invalid usage.
 `run`, `kv`, `lock` and `elect` have more: see `rivven-cluster help COMMAND`.";
@@ -168,11 +170,12 @@ fn main() -> ExitCode {
     let mut root = help::grouped(Arguments::command());
     let matches = match root.try_get_matches_from_mut(std::env::args_os()) {
         Ok(matches) => matches,
+        // Clap's message would repeat a secret from the command line.
         Err(error) if error.use_stderr() && redact(&error.to_string()) != error.to_string() => {
             eprintln!(
                 "{error}\nPass a join token with --token, and a key or a certificate as the path of its file."
             );
-            return ExitCode::from(2);
+            return ExitCode::from(INVALID_USAGE);
         }
         Err(error) => error.exit(),
     };

@@ -165,6 +165,7 @@ async fn reach_leader(access: &Access) -> Result<(Client, Members), Failure> {
 
 /// Returns whether the leader itself has answered. A follower can still name one that is gone.
 fn is_from_leader(members: &Members) -> bool {
+    // Only a leader knows the match indexes.
     members.members.iter().any(|member| member.matched.is_some())
 }
 
@@ -248,7 +249,9 @@ async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
     let is_idle =
         |member: &MemberStatus| member.node == node && member.matched.is_some_and(|index| index.value() == 0);
     let is_pending = pending.iter().any(|join| join.node == node) || members.members.iter().any(is_idle);
-    if !members.removed.contains(&node) && (!is_pending || part.is_some_and(|part| part != Part::Learner)) {
+    let is_voter = part.is_some_and(|part| part != Part::Learner);
+    let can_cancel = is_pending && !is_voter;
+    if !can_cancel && !members.removed.contains(&node) {
         let advice = if part.is_some() {
             "has joined already: use `member remove`"
         } else {
@@ -309,8 +312,10 @@ fn print(members: &Members) {
         let part = role(*part, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
         // A leader starts at 0 for each member, until that member has answered.
-        let matched = matched.filter(|matched| matched.value() > 0);
-        let matched = matched.map_or("-".to_owned(), |matched| matched.to_string());
+        let matched = match matched {
+            Some(index) if index.value() > 0 => index.to_string(),
+            Some(_) | None => "-".to_owned(),
+        };
         let silent = silent.map_or("-".to_owned(), |silent| format!("{} ms ago", silent.as_millis()));
         println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {silent:>14}");
     }

@@ -79,6 +79,7 @@ enum ExplainTarget {
 struct NodeRow<'a> {
     node: NodeId,
     replicas: usize,
+    /// Number of partitions that the node leads.
     leads: usize,
     #[serde(flatten)]
     record: &'a NodeRecord,

@@ -66,7 +66,9 @@ type Store = SegmentStorage<ReadOnly<SystemFolder>>;
 pub fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
     let folder = SystemFolder::look(path)?;
     check_no_unfinished_work(&folder)?;
-    SegmentStorage::resume(folder, owner, 0, |_| {}).map_err(with_advice)
+    // Only new segments get a salt, and this store writes none.
+    let unused_salt = 0;
+    SegmentStorage::resume(folder, owner, unused_salt, |_progress| {}).map_err(with_advice)
 }
 
 /// Reads the whole store. Any damage is an error.
@@ -180,7 +182,8 @@ fn print(value: &serde_json::Value, indent: &str) {
         if value.is_object() {
             println!("{indent}{name}");
             print(value, &format!("{indent}  "));
-        } else if let Some(items) = value.as_array().filter(|items| items.iter().any(|item| item.is_object()))
+        } else if let Some(items) = value.as_array()
+            && items.iter().any(|item| item.is_object())
         {
             for item in items {
                 println!("{indent}{name}");

@@ -72,6 +72,7 @@ struct Active {
     done: usize,
     under_way: usize,
     waiting: usize,
+    /// Partitions that are skipped, because they have changed since the plan was made.
     stale: Vec<PartitionId>,
     is_paused: bool,
 }
@@ -135,7 +136,7 @@ async fn wait_for_new_nodes(
     manager: &PartitionManager,
     limit: Option<Duration>,
 ) -> Result<(), Failure> {
-    // A join that completes meanwhile is in the second list.
+    // A join that completes meanwhile is in the list of members.
     let joins = client.pending_joins().await?;
     let members = client.members().await?.members;
     let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();

@@ -39,8 +39,8 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let wall = TokioClock::start().wall();
     let survivor = if options.independent {
         let survivor = durable.survive_independently(owner.node, wall, system_entropy()?)?;
-        file.check_recovery(&durable, &survivor, true)?;
-        explain(&owner, &survivor, "")?;
+        file.check_recovery(&durable, &survivor, options.independent)?;
+        explain(&owner, &survivor, None)?;
         println!("It becomes an independent cluster, and can never be a member of the original one again.");
         let address = &file.runnable.advertise_address;
         if durable.address_of(owner.node).as_ref() == Some(address) {
@@ -51,8 +51,8 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
         survivor
     } else {
         let survivor = durable.survive_at(owner.node, wall)?;
-        file.check_recovery(&durable, &survivor, false)?;
-        explain(&owner, &survivor, BEFORE_CONFIRMING)?;
+        file.check_recovery(&durable, &survivor, options.independent)?;
+        explain(&owner, &survivor, Some(BEFORE_CONFIRMING))?;
         if let Some(Superseded { by, .. }) = durable.superseded() {
             println!(
                 "The generation {by} has stopped this node. Its nodes stop in turn when they meet this one."
@@ -86,7 +86,7 @@ pub fn open_to_write(file: &NodeFile) -> Result<(Owner, SegmentStorage<SystemFol
     let folder = SystemFolder::claim(&file.runnable.data_dir)?;
     check_no_unfinished_work(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
-    let storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
+    let storage = SegmentStorage::resume(folder, &owner, salt, |_progress| {})?;
     Ok((owner, storage))
 }
 
@@ -133,8 +133,8 @@ fn explain_partitions(holdings: &Holdings) {
     }
 }
 
-/// Prints what the remaining node keeps, and what is lost. If there were other members, `advice` follows, unless it is empty.
-pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result<(), Failure> {
+/// Prints what the remaining node keeps, and what is lost. If there were other members, a warning and the `advice` follow, if there is any.
+pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: Option<&str>) -> Result<(), Failure> {
     let list = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
     let members = &survivor.members;
     let others = members.members().filter(|node| *node != owner.node);
@@ -152,7 +152,9 @@ pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result
     println!("LOST: acknowledged commands after index {} in the logs of other nodes.", survivor.last);
     println!("LOST: revocations and restrictions after that index. Repeat them with `access`.");
     let others = list(&mut others.map(|node| node.to_string()));
-    if !others.is_empty() && !advice.is_empty() {
+    if !others.is_empty()
+        && let Some(advice) = advice
+    {
         println!("NEVER START AGAIN: {others}. If they run and have a quorum, there will be two clusters");
         let end =
             if survivor.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };

@@ -27,7 +27,9 @@ impl Consequences {
             let Some(topic) = metadata.topic(id.topic) else { continue };
             let kept = partition.in_sync.iter().filter(|node| stays(**node)).count();
             let is_affected = leavers.iter().any(|node| partition.replicas.contains(node));
-            if is_affected && (1..partition.min_in_sync(topic.spec.min_in_sync)).contains(&kept) {
+            let min_in_sync = partition.min_in_sync(topic.spec.min_in_sync);
+            // A partition that keeps no in-sync replica is among the losses.
+            if is_affected && kept > 0 && kept < min_in_sync {
                 blocked.insert(topic.spec.name.as_str());
             }
         }

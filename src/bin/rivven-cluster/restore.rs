@@ -160,7 +160,7 @@ fn confirm_and_restore(
     let backup = open()?;
     let owner = backup.owner().clone();
     check_target(options, config, existing, &backup)?;
-    let advice = if options.independent { "" } else { ONLY_IF_ALL_ARE_LOST };
+    let advice = if options.independent { None } else { Some(ONLY_IF_ALL_ARE_LOST) };
     let survivor = backup.survivor()?;
     if from.is_file() && from != Path::new("-") {
         let (recovery, gaps) = open()?.preview().map_err(|error| input_error(&error))?;
@@ -246,12 +246,14 @@ fn check_target(
                       existing file with --config, and omit --authority, --address and --metrics";
         return Err(Failure(format!("{}: {advice}", config.display())));
     }
-    if existing.is_none() && options.address.is_none() && (options.independent || backup.address().is_none())
-    {
+    let can_use_backup_address = !options.independent && backup.address().is_some();
+    if existing.is_none() && options.address.is_none() && !can_use_backup_address {
         return Err(Failure("the restored node needs an address: pass --address".to_owned()));
     }
-    if let Some(data_dir) = existing.map(|file| &file.runnable.data_dir).filter(|path| path.exists()) {
-        check_vacant(&SystemFolder::look(data_dir)?)?;
+    if let Some(file) = existing
+        && file.runnable.data_dir.exists()
+    {
+        check_vacant(&SystemFolder::look(&file.runnable.data_dir)?)?;
     }
     Ok(())
 }

@@ -29,6 +29,7 @@ pub struct Options {
 pub fn resume(options: &Options) -> Result<(), Failure> {
     let (owner, mut storage) = open_to_write(&crate::file::read(&options.config)?)?;
     let durable = storage.recover()?;
+    // Only a superseded node has a batch that undoes its halt.
     let (Some(superseded), Some(batch)) = (durable.superseded(), durable.resume()) else {
         println!("no later generation has stopped node {}; nothing was changed", owner.node);
         return Ok(());

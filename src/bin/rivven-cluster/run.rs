@@ -97,8 +97,11 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         _ = stop_signals.next() => return Ok(()),
     }
     let mut file = crate::file::read(&options.config).map_err(Stop::Permanent)?;
+    // With `--found`, the node bootstraps a new cluster.
     file.founds = options.found;
-    if let Some(directory) = options.authority.as_ref().filter(|directory| !Authority::exists(directory)) {
+    if let Some(directory) = &options.authority
+        && !Authority::exists(directory)
+    {
         tracing::warn!(
             "{} has no ca.pem and ca.key, so this node signs no joining node until it has",
             directory.display()
@@ -119,6 +122,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         _ = stop_signals.next() => return Ok(()),
     };
     let node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
+    // Registers the counter, so that it is exported before the first line is dropped.
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
         print_line(&format!("node {id} listens on {bind}, and advertises {address}"));
@@ -140,7 +144,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     tokio::select! {
         biased;
         ended = node.shutdown() => ended?,
-        () = stop_signals.repeated() => return Err(Stop::new(&"a second signal has cut the graceful shutdown short", false)),
+        () = stop_signals.repeated() => return Err(Stop::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
     }
     if !options.json {
         print_line(&format!("node {id} has stopped"));

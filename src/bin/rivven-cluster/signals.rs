@@ -20,10 +20,10 @@ impl Signals {
     /// shells ignore SIGINT in the background jobs of scripts.
     pub fn listen(kinds: &[SignalKind]) -> io::Result<Signals> {
         let always = [SignalKind::interrupt(), SignalKind::terminate()];
-        let ignored = ignored();
+        let ignored_mask = ignored_signals_mask();
         let mut signals = Vec::new();
         for &kind in kinds {
-            let is_ignored = ignored & (1 << (kind.as_raw_value() - 1)) != 0;
+            let is_ignored = ignored_mask & (1 << (kind.as_raw_value() - 1)) != 0;
             if always.contains(&kind) || !is_ignored {
                 signals.push((kind, signal(kind)?));
             }
@@ -34,10 +34,12 @@ impl Signals {
     /// Waits for the next signal.
     pub async fn next(&mut self) -> SignalKind {
         poll_fn(|context| {
-            let mut signals = self.0.iter_mut();
-            let sent =
-                signals.find_map(|(kind, signal)| signal.poll_recv(context).is_ready().then_some(*kind));
-            sent.map_or(Poll::Pending, Poll::Ready)
+            for (kind, signal) in &mut self.0 {
+                if signal.poll_recv(context).is_ready() {
+                    return Poll::Ready(*kind);
+                }
+            }
+            Poll::Pending
         })
         .await
     }
@@ -73,7 +75,7 @@ fn exit_on_signal() -> io::Result<!> {
 
 /// Returns the signals that this process ignores, as bits from signal 1 on. Works on Linux only: other systems need unsafe
 /// code for it.
-fn ignored() -> u64 {
+fn ignored_signals_mask() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()

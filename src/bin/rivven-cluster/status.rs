@@ -69,8 +69,10 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
     let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
     let problems = health.as_ref().map(|health| &health.problems[..]).unwrap_or_default();
-    let state_near_limit =
-        health.as_ref().filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
+    let state_near_limit = match &health {
+        Some(health) if health.is_state_near_limit => Some(health.state_bytes),
+        Some(_) | None => None,
+    };
     if options.json {
         let machine = machine.as_ref();
         let not_ready = ready.as_ref().err().map(ToString::to_string);

@@ -47,8 +47,11 @@ impl TargetOptions {
         let cluster = self.access.cluster()?;
         let client = cluster.open(&cluster.credentials, timeout)?;
         let address = self.address(&cluster, &client).await?;
-        let own = cluster.node.map(|file| file.runnable).filter(|own| own.advertise_address == address);
-        Ok(Target { client, address, data_dir: own.map(|own| own.data_dir) })
+        let data_dir = match cluster.node {
+            Some(file) if file.runnable.advertise_address == address => Some(file.runnable.data_dir),
+            Some(_) | None => None,
+        };
+        Ok(Target { client, address, data_dir })
     }
 
     async fn address(&self, cluster: &Cluster, client: &Client) -> Result<PeerName, Failure> {

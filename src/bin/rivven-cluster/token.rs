@@ -85,6 +85,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
         }
         Action::Revoke { id, .. } => {
             client.revoke_token(id).await?;
+            // The user may have given the whole token instead of its ID.
             let id =
                 id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
             println!("revoked token {id}");
@@ -118,7 +119,8 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
     Authority::read(authority)?;
     let mut reported = String::new();
     loop {
-        match async { client.sign_pending_joins(&Authority::read(authority)?).await }.await {
+        let attempt = async { client.sign_pending_joins(&Authority::read(authority)?).await };
+        match attempt.await {
             Ok(nodes) if nodes.is_empty() && !follows => {
                 println!("no joining node is waiting for a certificate")
             }

@@ -33,6 +33,7 @@ pub fn seconds<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> R
 /// Like [`seconds`], for a time that is usually long. Warns if days or months were probably meant.
 pub fn long_time<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) -> Result<T, String> {
     let parsed = seconds::<T, MIN, MAX>(text)?;
+    // Up to three years in months are suspicious, and so are bare numbers below an hour and ten years in days.
     let months = text.trim().strip_suffix('m').and_then(|number| number.trim_end().parse::<u32>().ok());
     if let Some(number @ 1..=36) = months {
         eprintln!(

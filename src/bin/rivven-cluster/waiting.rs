@@ -35,13 +35,15 @@ pub async fn announced<T>(what: &str, work: impl Future<Output = T>) -> T {
 pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) {
     let client = client.with_timeout(Duration::MAX);
     let addresses = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");
-    let third = NOTICE_AFTER.min(timeout / 4 * 3) / 3;
+    // The notice must come before the timeout. The probe begins after a third of that time.
+    let notice_delay = NOTICE_AFTER.min(timeout / 4 * 3);
+    let probe_delay = notice_delay / 3;
     tokio::spawn(async move {
         // Most commands have ended by then, and cost no further request.
-        sleep_in_steps(third).await;
+        sleep_in_steps(probe_delay).await;
         let mut read = pin!(client.own_grants());
         let obstacle = async {
-            let mut notice = pin!(sleep_in_steps(third * 2));
+            let mut notice = pin!(sleep_in_steps(probe_delay * 2));
             tokio::select! {
                 _ = client.members_of_any_node() => notice.await,
                 () = &mut notice => return format!("a member: none answers at {addresses}"),

@@ -50,6 +50,7 @@ pub enum Attack {
 
 /// The running attackers.
 pub struct Attackers {
+    /// A task ends with `None` if it cannot open its sockets.
     tasks: JoinSet<Option<()>>,
     actions: Arc<AtomicU64>,
 }
@@ -145,6 +146,7 @@ impl Attacker {
         timeout(Duration::from_secs(5), connecting).await.ok()?.ok()
     }
 
+    /// Opens streams and drops them after one byte. Like the other attacks, it returns `None` when the connection fails.
     async fn abandon_streams(&self, connection: &Connection) -> Option<()> {
         let mut ticker = interval(ACTION_INTERVAL);
         loop {

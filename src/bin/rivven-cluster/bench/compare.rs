@@ -44,7 +44,7 @@ struct Compared {
     other_ops_s: f64,
     /// Rate of this build, divided by that of the other one in the same turn.
     ratio: Spread,
-    /// The same for the CPU time of the nodes per operation.
+    /// CPU time per operation of this build's nodes, divided by that of the other build's.
     cpu_ratio: Spread,
 }
 
@@ -96,7 +96,8 @@ async fn measure(
     for (workload, clients) in options.rows() {
         let mut turns = Vec::new();
         for turn in 0..options.turns {
-            turns.push(if turn % 2 == 0 {
+            let is_this_build_first = turn % 2 == 0;
+            turns.push(if is_this_build_first {
                 let row = bench.row(workload, clients, timing).await?;
                 (row, other.row(workload, clients, timing).await.map_err(blame_other)?)
             } else {

@@ -15,7 +15,9 @@ const EVENTS: [&str; 4] =
     ["raw_syscalls:sys_enter", "context-switches", "syscalls:sys_enter_sendmsg", "page-faults"];
 
 /// A running `perf stat`.
-pub struct Perf(Child);
+pub struct Perf {
+    child: Child,
+}
 
 impl Perf {
     /// Starts counting in all threads of these processes.
@@ -30,24 +32,26 @@ impl Perf {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| Failure(format!("cannot start perf: {error}")))?;
-        // perf counts while `cat` runs, and the echo shows that it does. `stop` reports why there is none.
+        // perf counts while `cat` runs, and the echo shows that it does. If no echo arrives, `stop` reports why.
         if let Some(input) = &mut child.stdin
             && let Some(output) = &mut child.stdout
         {
             let _ = input.write_u8(b'\n').await;
             let _ = output.read_u8().await;
         }
-        Ok(Perf(child))
+        Ok(Perf { child })
     }
 
     /// Returns the count of each of the [`EVENTS`].
     pub async fn stop(mut self) -> Result<[u64; 4], Failure> {
-        drop(self.0.stdin.take());
-        let output = self.0.wait_with_output().await?;
+        // The end of its input ends `cat`, and perf then prints its report.
+        drop(self.child.stdin.take());
+        let output = self.child.wait_with_output().await?;
         parse_events(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| failed("perf", &output))
     }
 }
 
+/// Parses the CSV of `perf stat`, whose lines begin with a count, its unit and the name of the event.
 fn parse_events(report: &str) -> Option<[u64; 4]> {
     let count = |event| {
         let line = report.lines().find(|line| line.split(',').nth(2) == Some(event))?;
@@ -56,13 +60,15 @@ fn parse_events(report: &str) -> Option<[u64; 4]> {
     EVENTS.into_iter().map(count).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
-/// Controls processes that run under callgrind. Holds the directory for their profiles.
-pub struct Callgrind(tempfile::TempDir);
+/// Controls processes that run under callgrind.
+pub struct Callgrind {
+    profile_dir: tempfile::TempDir,
+}
 
 impl Callgrind {
     pub async fn new(directory: &Path) -> Result<Callgrind, Failure> {
         run("valgrind", &["--version".into()]).await?;
-        Ok(Callgrind(tempfile::Builder::new().prefix("rivven-").tempdir_in(directory)?))
+        Ok(Callgrind { profile_dir: tempfile::Builder::new().prefix("rivven-").tempdir_in(directory)? })
     }
 
     /// Returns the words in front of the command line of such a process.
@@ -90,7 +96,7 @@ impl Callgrind {
     pub async fn dump(&self, processes: &[u32]) -> Result<[u64; 2], Failure> {
         self.send(processes, "dump").await?;
         let mut profiles = String::new();
-        for entry in fs::read_dir(self.0.path())? {
+        for entry in fs::read_dir(self.profile_dir.path())? {
             let entry = entry?;
             if processes
                 .iter()
@@ -103,8 +109,9 @@ impl Callgrind {
         Ok(parse_totals(&profiles))
     }
 
+    /// Returns an option whose value is a path in the directory of the profiles.
     fn option(&self, option: &str, name: &str) -> OsString {
-        [option.as_ref(), self.0.path().join(name).as_os_str()].into_iter().collect()
+        [option.as_ref(), self.profile_dir.path().join(name).as_os_str()].into_iter().collect()
     }
 }
 

@@ -167,7 +167,8 @@ async fn count_rows(
         // The keep-alive packets of unused connections would count as work.
         let mut load = connect(cluster, options.connections.min(usize::try_from(clients)?), KEYS).await?;
         if let Some(callgrind) = callgrind {
-            run_bursts(&mut load, workload, clients, ROW_MILLIS / 4).await?;
+            let warm_up_millis = ROW_MILLIS / 4;
+            run_bursts(&mut load, workload, clients, warm_up_millis).await?;
             callgrind.send(&processes, "zero").await?;
             let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
             // A binary without symbols seems to allocate nothing.
@@ -176,8 +177,10 @@ async fn count_rows(
             counts.instructions = per_operation(instructions);
             counts.allocations = per_operation(allocations);
         } else {
+            // More clients complete more operations in the same time.
             let operations = (5000 + 400 * clients).min(150_000);
-            load.run(workload, clients, Plan::Requests(operations / 8)).await?;
+            let warm_up_operations = operations / 8;
+            load.run(workload, clients, Plan::Requests(warm_up_operations)).await?;
             let perf = Perf::start(&processes).await?;
             load.run(workload, clients, Plan::Requests(operations)).await?;
             let per_operation = |count| Some(to_float(count) / to_float(operations));
@@ -193,6 +196,7 @@ async fn count_rows(
 
 /// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
 async fn run_bursts(load: &mut Load, workload: Workload, clients: u64, millis: u64) -> Result<u64, Failure> {
+    // A burst takes longer with more clients.
     let period = 80 + clients;
     let bursts = millis.div_ceil(period);
     let mut schedule = tokio::time::interval(Duration::from_millis(period));
@@ -220,7 +224,8 @@ impl Counts {
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cell = |value: Option<f64>| match value {
-            Some(value) => format!("{value:>14.*}", if value < 1000.0 { 3 } else { 0 }),
+            Some(value) if value < 1000.0 => format!("{value:>14.3}"),
+            Some(value) => format!("{value:>14.0}"),
             None => format!("{:>14}", "-"),
         };
         let own = self.counts.columns();

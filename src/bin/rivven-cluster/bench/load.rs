@@ -62,6 +62,7 @@ pub struct Load {
     /// Producers of each topic, one for each connection.
     producers: SortedMap<Workload, Vec<Arc<Producer>>>,
     entropy: Seed,
+    /// Number of runs so far, which gives each its own random streams.
     runs: u64,
     /// Number of keys.
     keys: u64,
@@ -217,8 +218,9 @@ fn topic(workload: Workload) -> String {
 
 /// Waits until all callers have ended, or one has failed.
 async fn finish(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
-    while let Some(caller) = callers.join_next().await {
-        caller??;
+    while let Some(joined) = callers.join_next().await {
+        let caller_result = joined?;
+        caller_result?;
     }
     Ok(())
 }

@@ -13,6 +13,12 @@ const CONNECTIONS: usize = 16;
 const PARTITIONS: [u32; 3] = [1, 6, 100];
 /// Numbers of concurrent callers.
 pub(super) const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
+/// Number of partitions of the topic with `--counts`.
+const COUNTS_PARTITIONS: u32 = 6;
+/// Numbers of concurrent callers with `--counts`.
+const COUNTS_CALLERS: [u64; 2] = [1, 256];
+/// Number of concurrent callers with `--rate`.
+const RATE_CALLERS: u64 = 1000;
 /// Numbers of concurrent consumers. A node has memory for about 120 of their answers at a time, so more consumers would
 /// mostly wait.
 pub(super) const CONSUMERS: [u64; 3] = [1, 16, 64];
@@ -119,12 +125,12 @@ impl Options {
         }
     }
 
-    /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
+    /// Returns whether consumers can be measured. The number of records per request varies.
     pub(super) fn allows_consumers(&self) -> bool {
         !self.counts && self.rate.is_none() && self.pause_ms.is_none()
     }
 
-    /// Returns the work and the number of callers of each row.
+    /// Returns the workload and the number of callers of each row.
     pub(super) fn rows(&self) -> Vec<(Workload, u64)> {
         let operations = match self.op {
             Some(operation) => vec![operation],
@@ -135,7 +141,7 @@ impl Options {
         };
         let topics = match self.partitions {
             Some(partitions) => vec![partitions],
-            None if self.counts => vec![6],
+            None if self.counts => vec![COUNTS_PARTITIONS],
             None => PARTITIONS.to_vec(),
         };
         let of_topics =
@@ -148,8 +154,8 @@ impl Options {
         });
         let counts = |workload: Workload| match (self.clients, workload) {
             (Some(clients), _) => vec![clients],
-            (None, _) if self.counts => vec![1, 256],
-            (None, _) if self.rate.is_some() => vec![1000],
+            (None, _) if self.counts => COUNTS_CALLERS.to_vec(),
+            (None, _) if self.rate.is_some() => vec![RATE_CALLERS],
             (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
             (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
         };

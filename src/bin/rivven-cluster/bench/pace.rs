@@ -37,7 +37,7 @@ pub struct Pacer {
     pub began: Instant,
     /// Number of requests that callers have taken.
     taken: AtomicU64,
-    /// At a fixed rate, one permit for each request that is due. It is closed once all are.
+    /// At a fixed rate, one permit for each request that is due. It is closed once all requests are due.
     due: Semaphore,
 }
 

@@ -49,6 +49,7 @@ pub struct Row {
 pub enum Baseline {
     /// The same cluster without the attack.
     Attack {
+        /// Name of the attack.
         by: String,
         /// Number of actions of the attackers.
         acts: u64,
@@ -78,7 +79,8 @@ pub struct Disk {
 pub fn to_float(count: u64) -> f64 {
     let high = saturating_u32(count >> 32);
     let low = saturating_u32(count & u64::from(u32::MAX));
-    f64::from(high) * 4_294_967_296.0 + f64::from(low)
+    let two_to_the_32 = 4_294_967_296.0;
+    f64::from(high) * two_to_the_32 + f64::from(low)
 }
 
 impl fmt::Display for Disk {

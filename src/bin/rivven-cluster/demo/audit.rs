@@ -30,11 +30,13 @@ pub async fn wait_until_applied(
     cluster: &Cluster,
     min_index: u64,
 ) -> Result<LogIndex, Failure> {
-    let target = applied(operator, cluster).await.into_iter().flatten().max();
-    let target = target.map(|target| target.max(LogIndex::new(min_index)));
+    let highest_applied = applied(operator, cluster).await.into_iter().flatten().max();
+    let target = highest_applied.map(|index| index.max(LogIndex::new(min_index)));
     loop {
-        let reached = applied(operator, cluster).await.into_iter().all(|index| index >= target);
-        if reached && let Some(target) = target {
+        let indexes = applied(operator, cluster).await;
+        if let Some(target) = target
+            && indexes.iter().all(|index| index.is_some_and(|index| index >= target))
+        {
             return Ok(target);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

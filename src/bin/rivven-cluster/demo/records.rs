@@ -57,6 +57,7 @@ pub struct Audited {
 struct ProduceResults {
     /// In the order of each caller.
     acknowledged: Vec<Acknowledged>,
+    /// Serial numbers of the records of unknown outcome.
     unknown: Vec<u64>,
     slowest: Duration,
 }
@@ -110,13 +111,15 @@ pub async fn run(
             Ok(leader) if round == 0 => leader,
             _ => rng.between(1, 4),
         };
-        inject_fault(cluster, victim, round > 0 && rng.chance(1, 2), bar).await?;
+        let should_pause = round > 0 && rng.chance(1, 2);
+        inject_fault(cluster, victim, should_pause, bar).await?;
         let in_sync = wait_until_in_sync(&partitions);
         within_time(TIMEOUT, "a node to be in sync again", in_sync).await?;
     }
     let rest = async {
-        while let Some(ended) = callers.join_next().await {
-            ended??;
+        while let Some(joined) = callers.join_next().await {
+            let caller_result = joined?;
+            caller_result?;
         }
         Ok::<(), Failure>(())
     };
@@ -135,9 +138,9 @@ async fn inject_fault(
 ) -> Result<(), Failure> {
     if should_pause {
         print_above(bar, &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()));
-        cluster.pause(victim, true).await?;
+        cluster.pause(victim).await?;
         tokio::time::sleep(PAUSE_DURATION).await;
-        cluster.pause(victim, false).await
+        cluster.resume(victim).await
     } else {
         print_above(bar, &format!("killed node {victim} with SIGKILL"));
         cluster.kill(victim).await?;
@@ -217,7 +220,8 @@ async fn audit(
             return Err(lost(&format!("the replicas of partition {number} differ")));
         }
         for (offset, value) in logs.swap_remove(0) {
-            if let Some(before) = found.insert(value, (number, offset)) {
+            let before = found.insert(value, (number, offset));
+            if let Some(before) = before {
                 return Err(lost(&format!(
                     "a record is at {before:?}, and again at offset {offset} of partition {number}"
                 )));
@@ -229,7 +233,8 @@ async fn audit(
         if found.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
             return Err(lost(&format!("record {number} is not at offset {offset} of partition {partition}")));
         }
-        if last.insert(*caller, *offset).is_some_and(|before| before >= *offset) {
+        let previous_offset = last.insert(*caller, *offset);
+        if previous_offset.is_some_and(|previous_offset| previous_offset >= *offset) {
             return Err(lost(&format!("record {number} comes before an earlier record of the same caller")));
         }
     }

@@ -16,11 +16,24 @@ const IMPLIED: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", 
 /// What the earlier surveys have shown.
 #[derive(Default)]
 pub struct Changes {
-    /// `None` until a member has answered.
+    /// The text that says which node leads. `None` until a member has answered.
     leadership: Option<String>,
     members: BTreeMap<NodeId, Member>,
     /// `None` before the first survey.
-    problems: Option<BTreeSet<(&'static str, Option<NodeId>)>>,
+    problems: Option<BTreeSet<ProblemKey>>,
+}
+
+/// What identifies a problem from one survey to the next.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ProblemKey {
+    kind: &'static str,
+    node: Option<NodeId>,
+}
+
+impl ProblemKey {
+    fn of(problem: &Finding) -> ProblemKey {
+        ProblemKey { kind: problem.kind, node: problem.node }
+    }
 }
 
 struct Member {
@@ -54,6 +67,7 @@ impl Changes {
         for member in &health.members {
             let node = member.node;
             let mut current = Member {
+                // A change of the leader is an event of its own, so the leader counts as a voter.
                 role: role(member.part, false),
                 state: State::of(health, member),
                 boot: member.status.as_ref().map(|status| status.boot),
@@ -84,15 +98,15 @@ impl Changes {
     /// Without a leader, most problems are invisible, so none counts as ended.
     fn compare_problems(&mut self, problems: &[Finding], has_leader: bool, events: &mut Vec<String>) {
         let listed = || problems.iter().filter(|problem| !IMPLIED.contains(&problem.kind));
-        let mut current: BTreeSet<_> = listed().map(|problem| (problem.kind, problem.node)).collect();
+        let mut current: BTreeSet<_> = listed().map(ProblemKey::of).collect();
         if let Some(before) = &self.problems {
-            for problem in listed().filter(|problem| !before.contains(&(problem.kind, problem.node))) {
+            for problem in listed().filter(|problem| !before.contains(&ProblemKey::of(problem))) {
                 events.push(format!("{}: {}", problem.kind, problem.message));
             }
             if !has_leader {
                 current.extend(before);
             }
-            for (kind, node) in before.difference(&current) {
+            for ProblemKey { kind, node } in before.difference(&current) {
                 events.push(match node {
                     Some(node) => format!("{kind} of node {node} has ended"),
                     None => format!("{kind} has ended"),

@@ -26,16 +26,19 @@ struct Cluster<'a> {
     pending_joins: &'a [PendingJoin],
     leaderless_partitions: usize,
     under_replicated_partitions: usize,
+    /// Partitions whose replicas could span more racks.
     crowded_partitions: &'a [CrowdedPartition],
 }
 
 #[derive(Serialize)]
 struct Member<'a> {
     node: NodeId,
+    /// The member's role in Raft.
     part: Part,
     address: Option<&'a PeerName>,
     state: State,
     ready: bool,
+    /// Reason why the member is not ready.
     not_ready: Option<&'a str>,
     can_stop: bool,
     stop_obstacle: Option<String>,

@@ -28,7 +28,7 @@ use crate::waiting::announced;
 
 /// Default time to wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for each round of `--watch`.
+/// Default time to wait for a leader in each round of `--watch`.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time limit of `--wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_mins(5);

@@ -8,9 +8,17 @@ use super::text;
 use crate::clock::time_of_day;
 use crate::plural::counted;
 
-/// Most and least events on the screen. The least come before problems that do not fit.
+/// Maximum number of events on the screen.
 const EVENTS_MAX: usize = 12;
+/// Number of events that stay on the screen even if not all problems fit.
 const EVENTS_MIN: usize = 3;
+/// Height of a terminal that does not report its size.
+const DEFAULT_ROWS: usize = 24;
+
+// ANSI escape sequences.
+const CURSOR_HOME: &str = "\x1b[H";
+const ERASE_LINE: &str = "\x1b[2K";
+const ERASE_BELOW: &str = "\x1b[J";
 
 #[derive(Default)]
 pub struct Screen {
@@ -31,14 +39,14 @@ impl Screen {
     pub fn draw(&self, survey: &Survey, problems: &[Finding], verdict: Vec<String>) -> String {
         let size =
             rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
-        let rows = size.map_or(24, |size| usize::from(size.ws_row));
+        let rows = size.map_or(DEFAULT_ROWS, |size| usize::from(size.ws_row));
         let columns = size.map_or(text::columns(), |size| usize::from(size.ws_col));
-        let mut frame = "\x1b[H".to_owned();
+        let mut frame = CURSOR_HOME.to_owned();
         for line in self.lines(survey, problems, verdict, rows - 1) {
             // Erasing comes first, because after a full line it would remove the last character.
-            frame += &format!("\x1b[2K{}\n", text::cut(&line, columns));
+            frame += &format!("{ERASE_LINE}{}\n", text::cut(&line, columns));
         }
-        frame + "\x1b[J"
+        frame + ERASE_BELOW
     }
 
     /// Returns at most this many lines: the table, the first problems, the verdict and the last events.
@@ -64,7 +72,8 @@ impl Screen {
             lines.append(&mut next);
         }
         lines.append(&mut footer);
-        let hidden = self.events.len().saturating_sub(rows.saturating_sub(lines.len()));
+        let rows_for_events = rows.saturating_sub(lines.len());
+        let hidden = self.events.len().saturating_sub(rows_for_events);
         lines.extend_from_slice(&self.events[hidden..]);
         lines.truncate(rows);
         lines

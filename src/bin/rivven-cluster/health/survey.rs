@@ -17,14 +17,16 @@ use crate::output::Failure;
 pub struct Survey {
     pub cluster: ClusterName,
     pub health: Result<ClusterHealth, Outage>,
-    /// The wall clock of this host at the end of the round, and the expiry of the command's certificate, as Unix times.
+    /// The wall clock of this host at the end of the round, in Unix seconds.
     pub now: u64,
+    /// The expiry of the command's certificate, in Unix seconds.
     pub own_expiry: Option<u64>,
 }
 
 /// No node has listed the members.
 pub struct Outage {
     pub error: String,
+    /// Each known address, with its status or the reason why it has not answered.
     pub addresses: Vec<(PeerName, Result<Status, String>)>,
 }
 
@@ -52,6 +54,7 @@ pub enum State {
 #[derive(Clone, Copy, Serialize)]
 pub struct Placement {
     pub replicas: usize,
+    /// Number of partitions that the member leads.
     pub leads: usize,
 }
 
@@ -79,6 +82,7 @@ impl Surveyor {
         Ok(Survey { cluster: self.cluster.clone(), health, now: unix_now(), own_expiry: self.own_expiry })
     }
 
+    /// Asks the cluster once. The outer error is a refusal, and the inner one an outage.
     async fn query(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
         let error = match self.client.cluster_health().await {
             Ok(health) => return Ok(Ok(health)),

@@ -118,8 +118,8 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     let mut widths: [usize; TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let total = widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1);
-    widths[ADDRESS_COLUMN] =
-        widths[ADDRESS_COLUMN].saturating_sub(total.saturating_sub(columns())).max(ADDRESS_WIDTH_MIN);
+    let excess_width = total.saturating_sub(columns());
+    widths[ADDRESS_COLUMN] = widths[ADDRESS_COLUMN].saturating_sub(excess_width).max(ADDRESS_WIDTH_MIN);
     let line = |row: &[String; TITLES.len()]| {
         let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
             let cell = cut(cell, width);
@@ -139,7 +139,9 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
     let vitals = member.vitals();
     let release = match vitals {
         Some(vitals) => Some(printable(&vitals.release)),
-        None => member.status.as_ref().map(|_| "earlier".to_owned()),
+        // A node of an earlier release answers without vitals.
+        None if member.status.is_some() => Some("earlier".to_owned()),
+        None => None,
     };
     let p99 = vitals.and_then(|vitals| vitals.commit_p99.max(vitals.read_p99).max(vitals.produce_p99));
     [
@@ -207,8 +209,8 @@ fn wrap_at(columns: usize, text: &str, indent: &str) -> Vec<String> {
         let spaces = || (indent.len() + 1..=columns).rev().filter(|at| rest[*at] == ' ');
         let end = spaces().find(|at| !is_quoted(*at)).or_else(|| spaces().next()).unwrap_or(columns);
         lines.push(rest[..end].iter().collect());
-        rest =
-            indent.chars().chain(rest[end..].iter().copied().skip_while(|letter| *letter == ' ')).collect();
+        let after_break = rest[end..].iter().copied().skip_while(|letter| *letter == ' ');
+        rest = indent.chars().chain(after_break).collect();
     }
     lines.push(rest.into_iter().collect());
     lines

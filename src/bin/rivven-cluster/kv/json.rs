@@ -189,6 +189,7 @@ pub struct Changed {
 /// The result of a transaction.
 #[derive(Serialize)]
 pub struct Executed {
+    /// Whether all conditions held.
     is_met: bool,
     at: LogIndex,
     outcomes: Vec<Effect>,

@@ -53,6 +53,7 @@ impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Keys, clap::Error> {
         let RawKeys { key, prefix } = RawKeys::from_arg_matches(matches)?;
         let missing = |message| clap::Error::raw(ErrorKind::MissingRequiredArgument, message);
+        // `prefix` is `Some(None)` for `--prefix` without a value.
         match (key, prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
             (None, Some(Some(prefix))) | (Some(prefix), Some(None)) => Ok(Keys::Prefix(prefix)),

@@ -181,7 +181,9 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
         }
         Action::Get { keys: keys @ Keys::Prefix(prefix), revision, format, .. } => {
             let pages = Pages::open(client, keys.range(), revision.index()).await?;
-            if read::list(pages, false, format).await? == 0 {
+            let keys_only = false;
+            let key_count = read::list(pages, keys_only, format).await?;
+            if key_count == 0 {
                 eprintln!("error: no key has the prefix {prefix:?}");
                 return Ok(ExitCode::from(ABSENT));
             }
@@ -200,7 +202,11 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
                 println!("{count}");
             } else {
                 let pages = Pages::open(client, range, revision.index()).await?;
-                read::list(pages.limited_to(limit.unwrap_or(usize::MAX)), *keys_only, format).await?;
+                let pages = match limit {
+                    Some(limit) => pages.limited_to(*limit),
+                    None => pages,
+                };
+                read::list(pages, *keys_only, format).await?;
             }
         }
         Action::Watch { keys, after, format, .. } => {

@@ -72,10 +72,14 @@ pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format)
     Ok(listing.keys.len())
 }
 
+/// The number of keys that may be read without `--limit`.
+const UNLIMITED: usize = usize::MAX;
+
 /// Reads a range page by page. All pages come from one log index.
 pub(super) struct Pages<'a> {
     client: &'a Client,
-    next: Option<Scan>,
+    /// `None` after the last page.
+    next_scan: Option<Scan>,
     /// Whether the user has chosen the index. Otherwise the pages continue at a later one if it is compacted.
     is_pinned: bool,
     /// Number of keys that may still be read.
@@ -84,7 +88,7 @@ pub(super) struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     pub(super) fn current(client: &'a Client, range: Range) -> Pages<'a> {
-        Pages { client, next: Some(Scan::of(range)), is_pinned: false, remaining: usize::MAX }
+        Pages { client, next_scan: Some(Scan::of(range)), is_pinned: false, remaining: UNLIMITED }
     }
 
     /// Reads at a log index, or else the current keys.
@@ -99,7 +103,7 @@ impl<'a> Pages<'a> {
             drop(client.watch(range.clone(), at).await.map_err(explain)?);
         }
         let first = Scan { at, ..Scan::of(range) };
-        Ok(Pages { client, next: Some(first), is_pinned: at.is_some(), remaining: usize::MAX })
+        Ok(Pages { client, next_scan: Some(first), is_pinned: at.is_some(), remaining: UNLIMITED })
     }
 
     pub(super) fn limited_to(self, keys: usize) -> Pages<'a> {
@@ -107,7 +111,7 @@ impl<'a> Pages<'a> {
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
-        let Some(scan) = self.next.take() else { return Ok(None) };
+        let Some(scan) = self.next_scan.take() else { return Ok(None) };
         let scan = Scan { limit: self.remaining.min(SCANNED_MAX), ..scan };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) if !self.is_pinned => {
@@ -122,7 +126,7 @@ impl<'a> Pages<'a> {
         if let Some(next) = page.next.clone()
             && self.remaining > 0
         {
-            self.next = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next)) });
+            self.next_scan = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next)) });
         }
         Ok(Some(page))
     }
@@ -133,6 +137,7 @@ fn explain(error: ClientError) -> Failure {
     let ClientError::Refused(Refusal::Compacted(Compacted { after, kept })) = error else {
         return error.into();
     };
+    // `kept` is the nearest index at which a read is possible.
     if after > kept {
         Failure(format!("cannot read at index {after}: the cluster's log ends at index {kept}"))
     } else {

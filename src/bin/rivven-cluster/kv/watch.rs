@@ -30,17 +30,21 @@ pub(super) async fn watch(
     // A watch that was never permitted fails here. One that loses its access waits for it.
     client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
     let mut watch = client.watch(range.clone(), after).await?;
+    // The failure that was reported last: `Some(None)` for an outage, and `Some(Some(_))` for a denial.
     let mut reported = None;
     let mut is_behind = false;
     let mut printed = BTreeSet::new();
     loop {
         let next = if is_behind {
-            resync(client, &range, &printed).await.map(|(changes, later)| {
-                watch = later;
-                changes
-            })
+            match resync(client, &range, &printed).await {
+                Ok((changes, new_watch)) => {
+                    watch = new_watch;
+                    Ok(changes)
+                }
+                Err(error) => Err(error),
+            }
         } else {
-            watch.next().await.map(|changes| changes.changes)
+            watch.next().await.map(|batch| batch.changes)
         };
         let changes = match next {
             Ok(changes) => changes,

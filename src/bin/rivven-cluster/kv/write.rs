@@ -107,6 +107,7 @@ async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64
                 part = range.clone();
             }
             Err(ClientError::Refused(Refusal::TooManyKeys)) => {
+                // The next transaction deletes only as many keys as are allowed, from the start of the range.
                 let first = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
                 let next = client.scan(first).await?.next;
                 part = next.map_or(range.clone(), |next| Range::between(start.clone(), next));

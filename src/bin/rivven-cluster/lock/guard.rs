@@ -38,6 +38,8 @@ use crate::signals::Signals;
 
 /// Interval between two looks at the parent, for systems that do not report its end.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Exit code if that of the command is not known.
+const UNKNOWN_EXIT_CODE: u8 = u8::MAX;
 /// Time after which the guard reports for what it waits.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
@@ -50,6 +52,13 @@ pub struct GuardOptions {
     /// The command, with its arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
+}
+
+/// The end of the command, which its descendants may outlive.
+#[derive(Clone, Copy)]
+struct CommandExit {
+    code: u8,
+    at: Instant,
 }
 
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
@@ -68,24 +77,26 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
             return Ok(ExitCode::from(exit_code_of_failure(&error)));
         }
     };
-    let mut ended: Option<(u8, Instant)> = None;
+    let mut ended: Option<CommandExit> = None;
     let mut is_reported = false;
     loop {
+        // Reaps all children that have exited.
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((process, status))) if process == command => {
-                    ended = Some((exit_code(status), Instant::now()))
+                    ended = Some(CommandExit { code: exit_code(status), at: Instant::now() });
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) => break,
-                Err(_) => return Ok(ExitCode::from(ended.map_or(u8::MAX, |(code, _)| code))),
+                // No child is left.
+                Err(_) => return Ok(ExitCode::from(ended.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code))),
             }
         }
         let is_orphaned = getppid() != parent;
         if is_orphaned {
             signal_descendants(own_id, Signal::KILL);
         }
-        if ended.is_some_and(|(_, at)| at.elapsed() >= NOTICE_DELAY) && !is_reported {
+        if ended.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !is_reported {
             is_reported = true;
             let remaining: Vec<String> = descendants(own_id).iter().map(ToString::to_string).collect();
             let remaining = remaining.join(", ");
@@ -107,7 +118,7 @@ fn follow_parent() -> io::Result<()> {
 
 fn exit_code(status: WaitStatus) -> u8 {
     match (status.exit_status(), status.terminating_signal()) {
-        (Some(code), _) => u8::try_from(code).unwrap_or(u8::MAX),
+        (Some(code), _) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
         (None, signal) => exit_code_of_signal(signal.unwrap_or_default()),
     }
 }

@@ -21,6 +21,7 @@ use crate::output::{Failure, print_json};
 /// A holder or waiter of a lock, as `--show` prints it.
 #[derive(Serialize)]
 struct QueueEntry {
+    /// Whether it holds the lock. Otherwise it waits for it.
     holds: bool,
     shared: bool,
     token: u64,
@@ -32,11 +33,13 @@ struct QueueEntry {
 impl From<LockPlace> for QueueEntry {
     fn from(place: LockPlace) -> QueueEntry {
         let text = place.description.as_deref().map(String::from_utf8_lossy);
-        let timed = text.as_deref().and_then(|text| text.split_once(' '));
-        let timed = timed.filter(|(since, _)| OffsetDateTime::parse(since, &Rfc3339).is_ok());
-        let (since, program) = match (timed, &text) {
-            (Some((since, program)), _) => (Some(since.to_owned()), Some(program.to_owned())),
-            (None, text) => (None, text.as_deref().map(ToOwned::to_owned)),
+        let (since, program) = if let Some(text) = &text
+            && let Some((since, program)) = text.split_once(' ')
+            && OffsetDateTime::parse(since, &Rfc3339).is_ok()
+        {
+            (Some(since.to_owned()), Some(program.to_owned()))
+        } else {
+            (None, text.as_deref().map(ToOwned::to_owned))
         };
         QueueEntry { holds: place.holds, shared: place.is_shared, token: place.token, since, program }
     }

@@ -131,10 +131,10 @@ struct LeaseOptions {
 /// Parses the lifetime of a lease.
 fn lifetime(text: &str) -> Result<Duration, String> {
     let (shortest, longest) = LIFETIMES;
-    duration(text)
-        .ok()
-        .filter(|lifetime| (shortest..=longest).contains(lifetime))
-        .ok_or_else(|| "use a time from `1s` to `24h`".to_owned())
+    match duration(text) {
+        Ok(lifetime) if (shortest..=longest).contains(&lifetime) => Ok(lifetime),
+        Ok(_) | Err(_) => Err("use a time from `1s` to `24h`".to_owned()),
+    }
 }
 
 impl LeaseOptions {
@@ -244,8 +244,8 @@ async fn hold(
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&FORWARDED_SIGNALS)?;
     // As for flock(1), a timeout of 0 means not to wait for other holders.
-    let client =
-        Access { timeout: access.timeout.filter(|time| !time.is_zero()), ..access.clone() }.client()?;
+    let request_timeout = if access.timeout == Some(Duration::ZERO) { None } else { access.timeout };
+    let client = Access { timeout: request_timeout, ..access.clone() }.client()?;
     let deadline = lease_options.wait.or(access.timeout).map(|wait| Instant::now() + wait);
     let waited = Wait { client: &client, name, kind, lease_options, command }
         .until_held(deadline, &mut signals)
@@ -268,6 +268,7 @@ async fn hold(
     if command.is_empty() && !lease_options.json {
         println!("{token}");
     }
+    // The exit code is `None` if the lease is lost first.
     let ended = if command.is_empty() {
         tokio::select! {
             _ = signals.next() => Some(0),
@@ -276,23 +277,23 @@ async fn hold(
     } else {
         run(command, &held, lease_options.ttl, &mut signals).await
     };
-    let released = match ended {
-        None => Ok(Err(ClientError::LeaseLost)),
-        Some(_) => timeout(RELEASE_TIMEOUT, held.release()).await,
+    let release_outcome = match ended {
+        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, held.release()).await.ok()),
+        None => ReleaseOutcome::LeaseLost,
     };
-    let code = match (released, ended) {
-        (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
+    let code = match (release_outcome, ended) {
+        (ReleaseOutcome::LeaseLost, _) | (_, None) => {
             lease_options.report(command, &json!({ "event": "lost" }));
             eprintln!(
                 "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
             LEASE_LOST
         }
-        (Ok(Ok(())), Some(code)) => {
+        (ReleaseOutcome::Released, Some(code)) => {
             lease_options.report(command, &json!({ "event": "released" }));
             code
         }
-        (Ok(Err(_)) | Err(_), Some(code)) => {
+        (ReleaseOutcome::Unconfirmed, Some(code)) => {
             eprintln!(
                 "the cluster did not confirm the release of {name:?}: it is free once the lease expires"
             );
@@ -303,6 +304,24 @@ async fn hold(
     let _ = timeout(RELEASE_TIMEOUT, lease.end()).await;
     client.close();
     Ok(code)
+}
+
+/// How the release of a lock has ended.
+enum ReleaseOutcome {
+    Released,
+    LeaseLost,
+    Unconfirmed,
+}
+
+impl ReleaseOutcome {
+    /// Interprets the response to a release, which is `None` after a timeout.
+    fn of(response: Option<Result<(), ClientError>>) -> ReleaseOutcome {
+        match response {
+            Some(Ok(())) => ReleaseOutcome::Released,
+            Some(Err(ClientError::LeaseLost)) => ReleaseOutcome::LeaseLost,
+            Some(Err(_)) | None => ReleaseOutcome::Unconfirmed,
+        }
+    }
 }
 
 /// How a wait for a lock has ended.
@@ -448,7 +467,7 @@ async fn lost(lease: &Lease, ttl: Duration) -> Instant {
     loop {
         let now = Instant::now();
         expires_at = lease.remaining().map_or(expires_at, |remaining| now + remaining);
-        // The lease is renewed less often than this looks, so `expires_at` is up to date when it is lost.
+        // This loop runs more often than the lease is renewed, so `expires_at` is up to date when it is lost.
         tokio::select! {
             () = lease.lost() => break,
             () = sleep(ttl / 10) => {}
@@ -456,7 +475,8 @@ async fn lost(lease: &Lease, ttl: Duration) -> Instant {
     }
     // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
     let now = Instant::now();
-    if now < expires_at { now } else { expires_at + (ttl / 20).min(GRACE_MAX) }
+    let grace_period = (ttl / 20).min(GRACE_MAX);
+    if now < expires_at { now } else { expires_at + grace_period }
 }
 
 #[cfg(test)]

@@ -13,8 +13,15 @@ type ChildrenByParent = SortedMap<i32, Vec<i32>>;
 
 /// Sends a signal to all processes below `root`. Returns those to which this user may not send it.
 pub fn signal_descendants(root: i32, signal: Signal) -> Vec<i32> {
-    let sent = |process: &i32| Pid::from_raw(*process).map(|process| kill_process(process, signal));
-    descendants(root).into_iter().filter(|process| sent(process) == Some(Err(Errno::PERM))).collect()
+    let mut denied = Vec::new();
+    for process in descendants(root) {
+        if let Some(pid) = Pid::from_raw(process)
+            && kill_process(pid, signal) == Err(Errno::PERM)
+        {
+            denied.push(process);
+        }
+    }
+    denied
 }
 
 /// Returns the running processes that `root` has started, and those that these have started.
@@ -23,8 +30,13 @@ pub fn descendants(root: i32) -> Vec<i32> {
     let mut found = BTreeSet::from([root]);
     let mut next = vec![root];
     while let Some(parent) = next.pop() {
-        let children = tree.get(&parent).into_iter().flatten();
-        next.extend(children.filter(|process| found.insert(**process)));
+        let Some(children) = tree.get(&parent) else { continue };
+        for &child in children {
+            let is_new = found.insert(child);
+            if is_new {
+                next.push(child);
+            }
+        }
     }
     found.remove(&root);
     found.into_iter().collect()
@@ -33,8 +45,8 @@ pub fn descendants(root: i32) -> Vec<i32> {
 /// Reads the running processes of Linux.
 fn read_proc() -> ChildrenByParent {
     let mut tree = ChildrenByParent::new();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    for process in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
+    let Ok(entries) = fs::read_dir("/proc") else { return tree };
+    for process in entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
         // A process may end meanwhile.
         let Ok(status) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
         // The name of the program is in parentheses, and can contain any character.
@@ -48,8 +60,8 @@ fn read_proc() -> ChildrenByParent {
 fn read_ps() -> ChildrenByParent {
     let mut tree = ChildrenByParent::new();
     let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
-    let listed = listed.map_or(Vec::new(), |listed| listed.stdout);
-    for line in String::from_utf8_lossy(&listed).lines() {
+    let Ok(listed) = listed else { return tree };
+    for line in String::from_utf8_lossy(&listed.stdout).lines() {
         if let Some((process, status)) = line.trim_start().split_once(' ')
             && let Ok(process) = process.parse()
         {
@@ -59,7 +71,7 @@ fn read_ps() -> ChildrenByParent {
     tree
 }
 
-/// Notes a process whose status begins with its state and its parent, unless it has ended.
+/// Adds a process whose status begins with its state and its parent, unless it is a zombie (state `Z`).
 fn insert_process(tree: &mut ChildrenByParent, process: i32, status: &str) {
     let mut fields = status.split_whitespace();
     if let Some(state) = fields.next()

@@ -8,6 +8,10 @@ const COLUMNS: usize = 24;
 /// Height of a graph, and of a single figure, in rows of the dashboard.
 const GRAPH_HEIGHT: usize = 7;
 const STAT_HEIGHT: usize = 4;
+/// Number of panels side by side: single figures, graphs of the overview, and graphs of a section.
+const STATS_PER_ROW: usize = 4;
+const OVERVIEW_GRAPHS_PER_ROW: usize = 3;
+const SECTION_GRAPHS_PER_ROW: usize = 4;
 /// The labels by which the series of a metric can differ.
 const LEGEND: &str = "{{instance}} {{state}}{{reason}}{{kind}}{{result}}";
 
@@ -22,15 +26,17 @@ struct Panel {
 
 pub fn dashboard() -> Value {
     let mut y = 0;
-    let mut panels = lay_out(&stats(), 4, STAT_HEIGHT, &mut y);
-    panels.extend(lay_out(&graphs(), 3, GRAPH_HEIGHT, &mut y));
+    let mut panels = lay_out(&stats(), STATS_PER_ROW, STAT_HEIGHT, &mut y);
+    panels.extend(lay_out(&graphs(), OVERVIEW_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut y));
     let mut metrics = meter::list();
     metrics.retain(|metric| !metric.meaning.starts_with("former name"));
     for section in metrics.chunk_by(|one, other| one.section == other.section) {
         let position = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
         y += 1;
         let children: Vec<Panel> = section.iter().map(panel_of).collect();
-        let children = lay_out(&children, 4, GRAPH_HEIGHT, &mut y.clone());
+        // A collapsed row takes no height, so its panels do not move the next row.
+        let mut children_y = y;
+        let children = lay_out(&children, SECTION_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut children_y);
         let title = section[0].section;
         panels.push(
             json!({ "type": "row", "title": title, "gridPos": position, "collapsed": true, "panels": children }),
@@ -54,7 +60,7 @@ pub fn dashboard() -> Value {
     })
 }
 
-/// Returns the first row of the overview.
+/// Returns the first row of the overview. In a query, `JOB` stands for the selector of the job.
 fn stats() -> [Panel; 4] {
     let stat = |title: &str, description: &str, query: &str| Panel {
         title: title.to_owned(),
@@ -141,7 +147,7 @@ fn quantile(fraction: &str, name: &str) -> String {
     format!("histogram_quantile({fraction}, rate({name}_bucket{{job=\"$job\"}}[$__rate_interval]))")
 }
 
-/// Places panels in rows, beginning at `y`, and moves that below them.
+/// Places panels in rows, beginning at `y`, and advances `y` past them.
 fn lay_out(panels: &[Panel], per_row: usize, height: usize, y: &mut usize) -> Vec<Value> {
     let width = COLUMNS / per_row;
     let mut placed = Vec::new();

@@ -69,22 +69,22 @@ fn likely_mistake(grants: &[Grant]) -> Option<String> {
     let names_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
     let is_quote = |letter: char| "\"'“”‘’".contains(letter);
+    let is_invisible = |letter: char| letter.is_control() || "\u{feff}\u{200b}".contains(letter);
+    let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_list = name.contains(',') || name.split(' ').skip(1).any(|word| parse(Access::Read, word).is_ok());
     let problem = if name.is_empty() && *is_exact {
         "matches only the empty name; is a variable unset?"
     } else if name.is_empty() {
         "matches everything, because its prefix is empty"
-    } else if name.contains(',') || name.split(' ').skip(1).any(|rest| parse(Access::Read, rest).is_ok()) {
+    } else if is_list {
         "is a single grant, and probably matches nothing; repeat the option for each grant"
     } else if name.contains('*') {
         "probably matches nothing: `*` is an ordinary character, and a prefix needs no wildcard"
-    } else if name.trim() != name
-        || name.contains(|it: char| it.is_control() || "\u{feff}\u{200b}".contains(it))
-    {
+    } else if name.trim() != name || name.contains(is_invisible) {
         "has white space at an end or an invisible character, and probably matches nothing"
     } else if name.starts_with(is_quote) || name.starts_with(['$', '=', ':']) || name.contains("${") {
         "has a stray quote, separator or variable, and probably matches nothing"
-    } else if names_topics && !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-    {
+    } else if names_topics && !name.bytes().all(is_valid_in_topic) {
         "can match no topic, because their names have only letters, digits, '.', '_' and '-'"
     } else if *is_exact && name.ends_with('/') {
         "matches only this very name; write `:` instead of `=` for a prefix"

@@ -90,12 +90,11 @@ impl Issuance {
     }
 
     fn issue(&self, access: &Access, cluster: &Cluster, expires: SystemTime) -> Result<Credentials, Failure> {
-        let own = cluster
-            .node
-            .as_ref()
-            .map(|node| &node.authority)
-            .filter(|directory| Authority::exists(directory));
-        let directory = self.authority.as_ref().or(own).ok_or_else(|| {
+        let node_authority = match &cluster.node {
+            Some(node) if Authority::exists(&node.authority) => Some(&node.authority),
+            Some(_) | None => None,
+        };
+        let directory = self.authority.as_ref().or(node_authority).ok_or_else(|| {
             Failure(
                 "this host has no CA key; pass the directory with ca.pem and ca.key as --authority"
                     .to_owned(),
@@ -121,8 +120,8 @@ impl Issuance {
         let name = self.name;
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         // Reading a pipe would block.
-        let has_content = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
-        let has_content = has_content && !is_standard_output(&path);
+        let is_nonempty_file = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+        let has_content = is_nonempty_file && !is_standard_output(&path);
         let earlier = if has_content { ClientFile::read(&path).ok() } else { None };
         let earlier = earlier.filter(|file| file.credentials.identity() == credentials.identity());
         let previous = earlier.as_ref().map(|file| file.credentials.sender());

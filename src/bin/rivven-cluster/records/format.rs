@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::output;
 use crate::output::Failure;
 
+/// The time that is printed for a record that has none.
+const UNKNOWN_TIME: u64 = 0;
+
 /// A record in the lossless format, which is one line.
 #[derive(Deserialize, Serialize)]
 pub(super) struct LosslessRecord {
@@ -77,7 +80,7 @@ pub(super) fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) 
     let mut printed = Vec::new();
     for batch in batches {
         if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
-            let time = if batch.time == WallSeconds::UNKNOWN { 0 } else { batch.time.unix() };
+            let time = if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
             let line =
                 LosslessRecord::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
             serde_json::to_writer(
@@ -86,10 +89,9 @@ pub(super) fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) 
             )?;
             printed.push(b'\n');
         } else {
-            let all = Consumed::decode(core::slice::from_ref(batch), from)?;
-            all.iter().try_for_each(|consumed| {
-                add_line(&mut printed, partition, consumed, OutputFormat::Lossless)
-            })?;
+            for consumed in &Consumed::decode(core::slice::from_ref(batch), from)? {
+                add_line(&mut printed, partition, consumed, OutputFormat::Lossless)?;
+            }
         }
     }
     let mut out = io::stdout().lock();
@@ -105,7 +107,8 @@ pub(super) fn add_line(
 ) -> Result<(), Failure> {
     let Consumed { offset, record, time } = consumed;
     let offset = offset.value();
-    let time = if time.0 == 0 { 0 } else { time.unix() };
+    // A consumed record without a time has zero there.
+    let time = if *time == WallSeconds(0) { UNKNOWN_TIME } else { time.unix() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match format {
         OutputFormat::Value => lines.extend_from_slice(&record.value),

@@ -142,18 +142,21 @@ pub(super) async fn rows(
     if committed.is_empty() && members.is_empty() {
         return Ok((members, Vec::new()));
     }
-    let mut rows = JoinSet::new();
+    let mut row_tasks = JoinSet::new();
     for partition in 0..partitions.partitions(topic)? {
         let owns = |member: &&GroupMember| member.partitions.contains(&partition);
         let owner = members.iter().find(owns).map(|member| member.name.clone());
         let stored = committed.remove(&partition).flatten();
         let mut consumer = Consumer::new(partitions.clone(), topic, partition, StartAt::Earliest);
-        rows.spawn(async move {
+        row_tasks.spawn(async move {
             let log = timeout(END_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
             // A position in an earlier topic of this name does not count.
-            let stored =
-                stored.filter(|stored| consumer.partition().is_none_or(|id| id == stored.partition()));
-            let position = stored.map(|stored| stored.offset());
+            let position = match stored {
+                Some(stored) if consumer.partition().is_none_or(|id| id == stored.partition()) => {
+                    Some(stored.offset())
+                }
+                Some(_) | None => None,
+            };
             let end = log.as_ref().map(|log| log.high_watermark.value());
             let lag = log.map(|log| {
                 let next = log.start.max(position.unwrap_or_default());
@@ -162,7 +165,7 @@ pub(super) async fn rows(
             Row { partition, position: position.map(Offset::value), end, lag, owner }
         });
     }
-    let mut rows = rows.join_all().await;
+    let mut rows = row_tasks.join_all().await;
     rows.sort_by_key(|row| row.partition);
     Ok((members, rows))
 }
@@ -206,7 +209,11 @@ async fn reset(
     let positions = selector.positions(partitions);
     let count = partitions.partitions(&selector.topic)?;
     let mut found = Vec::new();
-    for number in only.map_or_else(|| (0..count).collect(), |only| vec![only]) {
+    let partition_numbers = match only {
+        Some(number) => vec![number],
+        None => (0..count).collect(),
+    };
+    for number in partition_numbers {
         let position = to.position(partitions, &selector.topic, number).await;
         found.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,

@@ -101,25 +101,37 @@ impl ProduceOptions {
         match self.timeout_s.map(Duration::from_secs).or(self.access.timeout) {
             Some(total) => {
                 let timeout = total.min(TIMEOUT_MAX);
+                // `patience` is the additional time for a record that is certainly not written yet.
                 ProducerSettings { timeout, patience: total - timeout, ..default }
             }
             None => ProducerSettings { patience: Duration::MAX, ..default },
         }
     }
 
-    /// Returns the record in a line, the partition that it is for if that is fixed, and whether its value is an opaque batch.
-    fn read(&self, line: &[u8], partitions: u32) -> Result<(Option<u32>, Record, Option<Opaque>), String> {
+    /// Parses a line of the input, for a topic with this number of partitions.
+    fn parse_line(&self, line: &[u8], partition_count: u32) -> Result<ParsedLine, String> {
         if !self.base64 {
-            return Ok((self.partition, split(line, self.key_separator.as_deref()), None));
+            let record = split(line, self.key_separator.as_deref());
+            return Ok(ParsedLine { partition: self.partition, record, opaque: None });
         }
         let exact: LosslessRecord = serde_json::from_slice(line)
             .map_err(|error| format!("not a line that `consume --base64` prints: {error}"))?;
-        let partition = self.partition.or(exact.partition.filter(|number| *number < partitions));
+        let original_partition = exact.partition.filter(|number| *number < partition_count);
+        let partition = self.partition.or(original_partition);
         if exact.opaque.is_some() && partition.is_none() {
             return Err("the topic lacks the partition of this opaque batch: use `--partition`".to_owned());
         }
-        Ok((partition, exact.record()?, exact.opaque))
+        Ok(ParsedLine { partition, record: exact.record()?, opaque: exact.opaque })
     }
+}
+
+/// What a line of the input asks to write.
+struct ParsedLine {
+    /// `None` if the producer chooses the partition.
+    partition: Option<u32>,
+    record: Record,
+    /// Set if the value of the record is an opaque batch.
+    opaque: Option<Opaque>,
 }
 
 pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
@@ -136,9 +148,9 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let mut tally = Tally::default();
     let mut number = 0_u64;
     let mut ended = None;
-    // `None` after the notice, until all lines that were waiting have a result.
+    // When to say what the command waits for. It is `None` after that notice, until all lines that were waiting have a result.
     let mut notice_at = None;
-    let mut has_key = options.key_separator.is_none();
+    let mut has_seen_key = false;
     loop {
         tokio::select! {
             biased;
@@ -152,21 +164,27 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             line = lines.next(), if ended.is_none() && sends.len() < IN_FLIGHT_MAX => {
                 let line = match line {
                     Ok(Some(line)) => line,
-                    other => {
-                        ended = Some(other.map(|_| ()));
+                    Ok(None) => {
+                        ended = Some(Ok(()));
+                        continue;
+                    }
+                    Err(error) => {
+                        ended = Some(Err(error));
                         continue;
                     }
                 };
                 number += 1;
-                match options.read(&line, count) {
+                match options.parse_line(&line, count) {
                     Err(problem) => tally.record(number, Err(problem)),
-                    Ok((partition, record, opaque)) => {
-                        has_key |= record.key.is_some();
+                    Ok(parsed_line) => {
+                        if parsed_line.record.key.is_some() {
+                            has_seen_key = true;
+                        }
                         if sends.is_empty() {
                             notice_at = Some(Instant::now() + NOTICE_AFTER);
                         }
                         let producer = producer.clone();
-                        sends.spawn(async move { (number, send(&producer, partition, record, opaque).await) });
+                        sends.spawn(async move { (number, send(&producer, parsed_line).await) });
                     }
                 }
             }
@@ -177,7 +195,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             else => break,
         }
     }
-    if !has_key
+    if !has_seen_key
         && number > 0
         && let Some(separator) = &options.key_separator
     {
@@ -191,12 +209,8 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     tally.check(number)
 }
 
-async fn send(
-    producer: &Producer,
-    partition: Option<u32>,
-    record: Record,
-    opaque: Option<Opaque>,
-) -> Result<Written, ProduceFailure> {
+async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceFailure> {
+    let ParsedLine { partition, record, opaque } = line;
     match (partition, opaque) {
         (Some(partition), Some(Opaque { format, count })) => {
             producer.send_batch(partition, OpaqueBatch::new(format, count, record.value)).await
@@ -270,16 +284,14 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
 
 /// Splits a line into key and value.
 fn split(line: &[u8], separator: Option<&str>) -> Record {
-    let place = separator.and_then(|separator| {
-        let length = separator.len();
-        let place = line.windows(length).position(|part| part == separator.as_bytes())?;
-        Some((place, place + length))
-    });
-    let bytes = Bytes::copy_from_slice;
-    match place {
-        Some((end, begin)) => Record { key: Some(bytes(&line[..end])), value: bytes(&line[begin..]) },
-        None => Record { key: None, value: bytes(line) },
+    if let Some(separator) = separator
+        && let Some(key_end) = line.windows(separator.len()).position(|window| window == separator.as_bytes())
+    {
+        let key = Bytes::copy_from_slice(&line[..key_end]);
+        let value = Bytes::copy_from_slice(&line[key_end + separator.len()..]);
+        return Record { key: Some(key), value };
     }
+    Record { key: None, value: Bytes::copy_from_slice(line) }
 }
 
 #[cfg(test)]

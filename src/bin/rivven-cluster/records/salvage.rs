@@ -43,10 +43,15 @@ type Store = Salvage<ReadOnly<SystemFolder>>;
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.find()?;
     let folder = SystemFolder::look(&path)?;
-    let number = |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
-    let last = folder.list()?.iter().filter_map(number).max();
-    let last = if options.present { None } else { last.filter(|last| *last > 0) };
-    let prefix = options.damaged.or(last).map(|number| format!("damaged.{number}.")).unwrap_or_default();
+    let quarantine_number =
+        |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
+    let latest_quarantine = folder.list()?.iter().filter_map(quarantine_number).max();
+    let prefix = match (options.damaged, latest_quarantine) {
+        (Some(number), _) => format!("damaged.{number}."),
+        (None, Some(number)) if number > 0 && !options.present => format!("damaged.{number}."),
+        // The live files have no prefix.
+        (None, _) => String::new(),
+    };
     let mut store = Salvage::read(folder, &owner, &prefix)?;
     let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
         eprintln!("showing topic IDs instead of names: {failure}");
@@ -93,12 +98,12 @@ fn describe(log: &Log<()>) -> String {
     let mut remaining = 0;
     let mut gaps = String::new();
     // An empty batch at the end reveals a gap before it.
-    for (first, end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
+    for (first, batch_end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
         if at < first {
             gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);
         }
-        remaining += end.value().saturating_sub(first.max(at).value());
-        at = end;
+        remaining += batch_end.value().saturating_sub(first.max(at).value());
+        at = batch_end;
     }
     format!("{} left{gaps}", counted_are(remaining, "record"))
 }

@@ -48,6 +48,13 @@ pub struct NeededPartitions<'a> {
     pub only: Option<u32>,
 }
 
+/// A partition through which its leader can be probed. The one with the smallest ISR sorts first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ProbeCandidate {
+    in_sync_count: usize,
+    number: u32,
+}
+
 impl NeededPartitions<'_> {
     /// Returns what a slow write waits for.
     pub fn awaited_by_write(&self) -> String {
@@ -98,7 +105,7 @@ impl NeededPartitions<'_> {
 
     /// Asks each leader for the offsets of its partition with the smallest ISR, and names one that does not tell them.
     async fn silent_leader(&self) -> Option<String> {
-        // The ISR size and the number of that partition, for each leader.
+        // For each leader, the partition with the smallest ISR.
         let mut weakest = BTreeMap::new();
         self.partitions.with_metadata(|metadata| {
             let Some((_, topic)) = metadata.topic_named(self.topic) else { return };
@@ -106,17 +113,18 @@ impl NeededPartitions<'_> {
                 if self.includes(number)
                     && let Some(leader) = partition.leader
                 {
-                    let candidate = (partition.in_sync.len(), number);
+                    let candidate = ProbeCandidate { in_sync_count: partition.in_sync.len(), number };
                     let chosen = weakest.entry(leader).or_insert(candidate);
                     *chosen = candidate.min(*chosen);
                 }
             }
         });
         let mut probes = JoinSet::new();
-        for (leader, (_, number)) in weakest {
+        for (leader, ProbeCandidate { number, .. }) in weakest {
             let mut consumer = Consumer::new(self.partitions.clone(), self.topic, number, StartAt::Earliest);
             probes.spawn(async move {
-                timeout(NOTICE_AFTER, consumer.offsets()).await.is_err().then_some((number, leader))
+                let is_silent = timeout(NOTICE_AFTER, consumer.offsets()).await.is_err();
+                is_silent.then_some((number, leader))
             });
         }
         let (number, leader) = probes.join_all().await.into_iter().flatten().min()?;

@@ -55,6 +55,7 @@ impl Start {
     ) -> Result<RecordPosition, ConsumeFailure> {
         let at =
             self.resolve(&mut Consumer::new(partitions.clone(), topic, number, StartAt::Earliest)).await?;
+        // Finding a position involves no group, so the name of the group is empty.
         GroupPositions::new(partitions.clone(), "", topic).find(number, at).await
     }
 

@@ -67,7 +67,8 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>
         if is_named && let Some(leader) = partition.leader {
             println!("partition {number}: node {leader} leads it, so no election is needed");
         }
-        if partition.leader.is_some() || !(is_named || options.partitions.is_empty()) {
+        let is_selected = is_named || options.partitions.is_empty();
+        if partition.leader.is_some() || !is_selected {
             continue;
         }
         let Some(leader) = candidate(metadata, partition, wanted) else {
@@ -100,6 +101,7 @@ fn candidate(metadata: &Metadata, partition: &Partition, wanted: Option<NodeId>)
     let is_active =
         |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
     let adding: Vec<NodeId> = partition.adding().collect();
+    // A formerly eligible (`doubted`) replica comes first, and one that is still being added comes last.
     let active = partition.replicas.iter().copied().filter(is_active);
     active
         .filter(|node| wanted.is_none_or(|wanted| wanted == *node))

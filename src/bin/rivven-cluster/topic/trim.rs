@@ -51,11 +51,13 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
 /// Returns the first offset of an intact batch after the `damaged` one, or the end of the log.
 async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<u64, Failure> {
     let end = consumer.offsets().await?.high_watermark.value();
+    // `low` is always in a damaged batch, and `high` is in an intact one or at the end.
     let mut low = damaged;
     let mut high = end;
     while low + 1 < high {
         // Small steps pass only a few intact records between two damaged ranges.
-        let next = (low + 1 + (low - damaged) / STEP_DIVISOR).min(low.midpoint(high));
+        let step = 1 + (low - damaged) / STEP_DIVISOR;
+        let next = (low + step).min(low.midpoint(high));
         consumer.seek(StartAt::Offset(Offset::new(next)));
         match consumer.next_batches(Duration::ZERO).await {
             Err(ConsumeFailure::Damaged { .. }) => low = next,

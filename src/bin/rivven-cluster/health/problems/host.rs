@@ -66,7 +66,9 @@ fn clocks(members: &[(NodeId, &Vitals)], now: u64, severity: Severity, findings:
     };
     let next = "correct the clock of that host, for example with NTP";
     for (node, vitals) in members {
-        if let Some(clock) = vitals.wall_clock.filter(|clock| clock.abs_diff(median) >= SKEW_MIN) {
+        if let Some(clock) = vitals.wall_clock
+            && clock.abs_diff(median) >= SKEW_MIN
+        {
             let message = format!(
                 "the clock of node {node} is {} the others, so it misjudges certificates and retention",
                 difference(clock)
@@ -94,10 +96,16 @@ fn certificates(members: &[(NodeId, &Vitals)], now: u64, findings: &mut Vec<Find
             let next = "`check` with that node's --config, and replace the files";
             findings.push(Finding::note("certificate_invalid", message, next).about(*node));
         }
-        if let Some(expires) = vitals.certificate_expires.filter(|at| is_soon(*at, now)) {
+        if let Some(expires) = vitals.certificate_expires
+            && is_soon(expires, now)
+        {
             expiring.push((expires, *node));
         }
-        callers.extend(vitals.caller_expires.clone().filter(|(_, at)| is_soon(*at, now)));
+        if let Some((name, expires)) = vitals.caller_expires.clone()
+            && is_soon(expires, now)
+        {
+            callers.insert(name, expires);
+        }
     }
     if let Some((expires, first)) = expiring.iter().min() {
         let mut message = format!("the certificate of node {first}, or its CA, {}", expiry(*expires, now));

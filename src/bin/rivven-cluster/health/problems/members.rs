@@ -87,7 +87,9 @@ fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Surve
 
 /// Names the conditions of [`Health::alarms`], and the like.
 fn alarms(node: NodeId, report: &Health, findings: &mut Vec<Finding>) {
-    if let Some(vitals) = report.vitals.as_ref().filter(|vitals| vitals.is_disk_full) {
+    if let Some(vitals) = &report.vitals
+        && vitals.is_disk_full
+    {
         let free = vitals
             .disk_free_bytes
             .map(|bytes| format!(" ({} MiB are left)", bytes >> 20))

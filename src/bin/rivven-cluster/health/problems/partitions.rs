@@ -17,6 +17,7 @@ const NAMED_MAX: usize = 4;
 #[derive(Default)]
 struct Group<'a> {
     count: usize,
+    /// The topic and the number of the first [`NAMED_MAX`] partitions.
     named: Vec<(&'a str, usize)>,
     /// The nodes that they wait for.
     nodes: BTreeSet<NodeId>,
@@ -112,6 +113,7 @@ impl<'a> Groups<'a> {
     fn add(&mut self, topic: &'a TopicSpec, number: usize, partition: &Partition) {
         let mut absent: Vec<NodeId> = partition.replicas.clone();
         absent.retain(|node| !partition.in_sync.contains(node));
+        let is_being_added = |node: &NodeId| partition.adding().any(|added| added == *node);
         let group = if partition.leader.is_none() {
             let complete: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
             if !complete.is_empty() {
@@ -120,8 +122,8 @@ impl<'a> Groups<'a> {
             &mut self.leaderless
         } else if partition.in_sync.len() < partition.min_in_sync(topic.min_in_sync) {
             &mut self.rejecting
-        } else if absent.iter().any(|node| partition.adding().all(|added| added != *node)) {
-            absent.retain(|node| partition.adding().all(|added| added != *node));
+        } else if !absent.iter().all(is_being_added) {
+            absent.retain(|node| !is_being_added(node));
             &mut self.out_of_sync
         } else if partition.reassignment.is_some() {
             &mut self.moving

@@ -61,7 +61,9 @@ pub fn without_leader(health: &ClusterHealth) -> Option<Finding> {
     // A follower is ready only while a leader with a quorum answers it.
     let mut ready = health.members.iter().filter(|member| member.not_ready.is_none());
     let followed = ready.find_map(|member| raft_of(member)?.leader);
-    if let Some(leader) = followed.filter(|leader| missing.clone().any(|node| node == *leader)) {
+    if let Some(leader) = followed
+        && missing.clone().any(|node| node == leader)
+    {
         let message = format!("the members follow node {leader}, which does not answer this host");
         let next =
             format!("repeat `health`; if node {leader} still leads, check the network from here to it");

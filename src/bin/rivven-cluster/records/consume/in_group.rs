@@ -12,7 +12,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::options::{ConsumeOptions, OnDeletion, OnDivergence};
-use super::printing::Printer;
+use super::printing::{Printer, PrinterState};
 use super::retries::Retries;
 use crate::output::Failure;
 use crate::plural::counted_are;
@@ -25,7 +25,7 @@ use crate::signals::Signals;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which a member at the end of its partitions looks at those of the others.
+/// Interval at which a member at the end of its partitions checks the lag of the other members.
 const OTHERS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn consume(
@@ -51,9 +51,10 @@ pub async fn consume(
     };
     let printer = Printer::start(options.format(), options.count)?;
     let lifetime = settings.lifetime;
-    let mut settings = GroupOptions::from(settings);
-    settings.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
-    let consumer = GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, settings).await?;
+    let mut group_options = GroupOptions::from(settings);
+    group_options.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
+    let consumer =
+        GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, group_options).await?;
     let stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let wait_limit = (lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
@@ -88,31 +89,42 @@ struct Member<'a> {
     has_reported_wait: bool,
 }
 
+/// What ends a member's wait for records.
+enum Event {
+    Records(GroupRecords),
+    /// Without `--follow`, the member has read its partitions to their end.
+    EndOfPartitions,
+    ReadFailed(GroupFailure),
+    StopSignal,
+}
+
 impl Member<'_> {
     async fn print_all(&mut self) -> Result<(), Failure> {
         let follows = self.options.follow;
         let mut progress_at = Instant::now();
         loop {
-            let Some(next) = self.next(progress_at).await? else { return Ok(()) };
-            let continues = match next {
-                Ok(Some(records)) => {
+            let continues = match self.next_event(progress_at).await? {
+                Event::StopSignal => return Ok(()),
+                Event::Records(records) => {
                     self.retries.succeeded();
                     let continues = self.print(records).await?;
                     progress_at = Instant::now();
                     continues
                 }
-                Ok(None) => self.wait_for_takeover().await?,
-                Err(failure) if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) => {
+                Event::EndOfPartitions => self.wait_for_takeover().await?,
+                Event::ReadFailed(failure)
+                    if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) =>
+                {
                     if self.retries.is_new(failure.denial()) {
                         eprintln!("cannot read, retrying: {failure}");
                     }
                     true
                 }
-                Err(failure) if follows && failure.is_temporary() => {
+                Event::ReadFailed(failure) if follows && failure.is_temporary() => {
                     eprintln!("cannot read, retrying: {failure}");
                     true
                 }
-                Err(GroupFailure::Partition {
+                Event::ReadFailed(GroupFailure::Partition {
                     number,
                     failure: ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }),
                 }) if self.options.on_deletion == OnDeletion::Stop => {
@@ -120,7 +132,7 @@ impl Member<'_> {
                         "partition {number}: the unread records before offset {start} were deleted; use `group reset` or `--on-deletion continue` to skip them"
                     )));
                 }
-                Err(failure) => return Err(failure.into()),
+                Event::ReadFailed(failure) => return Err(failure.into()),
             };
             if !continues {
                 return Ok(());
@@ -128,28 +140,31 @@ impl Member<'_> {
         }
     }
 
-    /// Waits for records, or without `--follow` for the end of the member's partitions. Returns `None` after a signal.
-    async fn next(
-        &mut self,
-        progress_at: Instant,
-    ) -> Result<Option<Result<Option<GroupRecords>, GroupFailure>>, Failure> {
+    /// Waits for records, or without `--follow` for the end of the member's partitions.
+    async fn next_event(&mut self, progress_at: Instant) -> Result<Event, Failure> {
         let follows = self.options.follow;
         let timeout = if follows { None } else { self.options.access.timeout };
         let deadline = Instant::now() + timeout.unwrap_or_default();
         let mut may_report_wait = !self.has_reported_wait;
         loop {
             let consumer = &mut self.consumer;
-            let next = async {
-                if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await }
+            let read = async {
+                let result =
+                    if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await };
+                match result {
+                    Ok(Some(records)) => Event::Records(records),
+                    Ok(None) => Event::EndOfPartitions,
+                    Err(failure) => Event::ReadFailed(failure),
+                }
             };
             tokio::select! {
                 biased;
-                _ = self.stop_signals.next() => return Ok(None),
+                _ = self.stop_signals.next() => return Ok(Event::StopSignal),
                 () = sleep_until(progress_at + NOTICE_AFTER), if may_report_wait => {
                     may_report_wait = false;
                     self.report_missing_partitions();
                 }
-                next = next => return Ok(Some(next)),
+                event = read => return Ok(event),
                 () = sleep_until(deadline), if timeout.is_some() => {
                     return Err(Failure(format!(
                         "no records arrived within --timeout: see `group describe {} {}`",
@@ -163,7 +178,8 @@ impl Member<'_> {
 
     /// Says that the member waits for the group, unless it only waits for records.
     fn report_missing_partitions(&mut self) {
-        if self.consumer.partitions().is_empty() || !(self.options.follow || self.owns_all()) {
+        let has_no_partition = self.consumer.partitions().is_empty();
+        if has_no_partition || (!self.options.follow && !self.owns_all()) {
             self.has_reported_wait = true;
             eprintln!(
                 "waiting for group {:?} to assign partitions; other members keep theirs until they hand them over or their leases expire",
@@ -173,33 +189,36 @@ impl Member<'_> {
     }
 
     fn owns_all(&self) -> bool {
-        u32::try_from(self.consumer.partitions().len()).ok()
-            == self.partitions.partitions(&self.options.topic).ok()
+        let owned_count = u32::try_from(self.consumer.partitions().len()).ok();
+        let partition_count = self.partitions.partitions(&self.options.topic).ok();
+        owned_count == partition_count
     }
 
     /// Prints records while the member owns their partition, and finishes those that were written. Returns whether more may
     /// follow.
     async fn print(&mut self, mut records: GroupRecords) -> Result<bool, Failure> {
-        self.printer.begin(records.position.partition().number, core::mem::take(&mut records.records));
+        self.printer.begin_batch(records.position.partition().number, core::mem::take(&mut records.records));
         loop {
-            let ended = tokio::select! {
+            let printer_state = tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => {
                     self.printer.stop();
-                    self.printer.ended(LAST_RECORD_TIMEOUT).await.map(|_| Some(false))
+                    // After a signal, no batch follows, even if this one has not ended.
+                    self.printer.wait_for_batch(LAST_RECORD_TIMEOUT).await.map(|_| PrinterState::Finished)
                 }
-                ended = self.printer.ended(PROGRESS_INTERVAL) => ended,
+                printer_state = self.printer.wait_for_batch(PROGRESS_INTERVAL) => printer_state,
             };
-            self.consumer.finish_before(self.printer.written());
-            match ended? {
-                Some(continues) => return Ok(continues),
-                None if !self.consumer.owns(&records) => self.printer.stop(),
-                None => {}
+            self.consumer.finish_before(self.printer.printed_end_offset());
+            match printer_state? {
+                PrinterState::Ready => return Ok(true),
+                PrinterState::Finished => return Ok(false),
+                PrinterState::Printing if !self.consumer.owns(&records) => self.printer.stop(),
+                PrinterState::Printing => {}
             }
         }
     }
 
-    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether it has waited.
+    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether to read on.
     async fn wait_for_takeover(&mut self) -> Result<bool, Failure> {
         let own = self.consumer.partitions();
         if self.owns_all() {
@@ -217,7 +236,7 @@ impl Member<'_> {
         if lag > 0 {
             eprintln!("{} left to other members of the group", counted_are(lag, "record"));
         }
-        // Its share may have grown meanwhile.
+        // This member may have been assigned more partitions meanwhile.
         Ok(self.consumer.partitions() != own)
     }
 }

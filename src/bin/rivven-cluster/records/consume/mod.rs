@@ -21,7 +21,7 @@ use tokio::time::sleep;
 pub use self::options::ConsumeOptions;
 use self::options::{OnDeletion, OnDivergence};
 use self::position_file::PositionFile;
-use self::printing::Printer;
+use self::printing::{Printer, PrinterState};
 use self::retries::Retries;
 use super::stall::NeededPartitions;
 use super::start::Start;
@@ -31,12 +31,15 @@ use crate::output::Failure;
 const EMPTY_ANSWERS_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The same after a denial.
+/// The pause before `--follow` reads again after access was denied.
 const RETRY_DELAY_AFTER_DENIAL: Duration = Duration::from_secs(2);
 /// Time for which a node holds a read of `--follow` while the partition has no new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// How often a position is stored.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of batches that wait for the printer.
+const QUEUED_BATCHES_MAX: usize = 64;
 
 /// Records that were read from one partition.
 struct Read {
@@ -79,19 +82,16 @@ async fn consume_alone(
     }
     let start_of_added = options.on_deletion.start_of_unread();
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    if file.is_empty()
-        && options.position.is_some()
-        && may_end_early
-        && options.start() != Start::At(start_of_added)
-    {
+    let is_new_position_file = file.is_empty() && options.position.is_some();
+    if is_new_position_file && may_end_early && options.start() != Start::At(start_of_added) {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
         for number in numbers.clone() {
             file.record(find_start(&partitions, topic, number, options.start()).await?);
         }
     }
-    let (sender, mut receiver) = mpsc::channel(64);
+    let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
     let memory = partitions.memory_share(numbers.end - numbers.start);
-    let reader = |number: u32, from: Option<Start>, file: &PositionFile| {
+    let read_partition = |number: u32, from: Option<Start>, file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
             metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
         });
@@ -104,8 +104,9 @@ async fn consume_alone(
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
-    let from = (file.is_empty() || options.partition.is_some()).then_some(options.start());
-    let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
+    let uses_requested_start = file.is_empty() || options.partition.is_some();
+    let from = uses_requested_start.then_some(options.start());
+    let mut readers: JoinSet<_> = numbers.clone().map(|number| read_partition(number, from, &file)).collect();
     let mut printer = Printer::start(options.format(), options.count)?;
     let mut ticks = tokio::time::interval(STORE_INTERVAL);
     let ended = loop {
@@ -114,15 +115,18 @@ async fn consume_alone(
             _ = ticks.tick() => {
                 file.write()?;
                 if options.follow && options.partition.is_none() {
-                    numbers = numbers.end..partitions.partitions(topic).unwrap_or(0).max(numbers.end);
-                    readers.extend(numbers.clone().map(|number| reader(number, None, &file)));
+                    // Starts readers for the partitions that were added since the last tick.
+                    let partition_count = partitions.partitions(topic).unwrap_or(numbers.end);
+                    numbers = numbers.end..partition_count.max(numbers.end);
+                    readers.extend(numbers.clone().map(|number| read_partition(number, None, &file)));
                 }
             }
             Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
                 Ok(true) => {}
-                ended => break ended.map(drop),
+                Ok(false) => break Ok(()),
+                Err(failure) => break Err(failure),
             },
-            ended = readers.join_next(), if receiver.is_empty() => match ended.transpose()? {
+            joined_reader = readers.join_next(), if receiver.is_empty() => match joined_reader.transpose()? {
                 Some(Ok(())) => {}
                 Some(Err(failure)) => break Err(failure),
                 None => break Ok(()),
@@ -140,13 +144,14 @@ async fn print(printer: &mut Printer, file: &mut PositionFile, read: Read) -> Re
         file.record(position);
         return Ok(true);
     }
-    printer.begin(position.partition().number, records);
+    printer.begin_batch(position.partition().number, records);
     loop {
-        let ended = printer.ended(STORE_INTERVAL).await;
-        file.record(position.before(printer.written()));
-        match ended? {
-            Some(continues) => return Ok(continues),
-            None => file.write()?,
+        let printer_state = printer.wait_for_batch(STORE_INTERVAL).await;
+        file.record(position.before(printer.printed_end_offset()));
+        match printer_state? {
+            PrinterState::Printing => file.write()?,
+            PrinterState::Ready => return Ok(true),
+            PrinterState::Finished => return Ok(false),
         }
     }
 }
@@ -223,6 +228,7 @@ impl Reader {
                 Err(failure) => {
                     wait = wait.min(RETRY_DELAY);
                     self.resume_after(failure).await?;
+                    // The log may have become shorter.
                     end = end.min(self.find_end().await?);
                     continue;
                 }
@@ -230,6 +236,7 @@ impl Reader {
             self.retries.succeeded();
             wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
             empty_answers = if consumed.is_empty() { empty_answers.saturating_add(1) } else { 0 };
+            // The position counts only once it has been checked against the leader's log.
             if !self.consumer.is_checked() {
                 continue;
             }
@@ -308,7 +315,9 @@ impl Reader {
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
     async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
-        if let Some(denial) = failure.denial().filter(|denial| self.retries.should_retry(*denial)) {
+        if let Some(denial) = failure.denial()
+            && self.retries.should_retry(denial)
+        {
             if self.retries.is_new(Some(denial)) {
                 eprintln!("cannot read partition {}, retrying: {failure}", self.number);
             }

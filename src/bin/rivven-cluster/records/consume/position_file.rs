@@ -26,7 +26,7 @@ pub struct PositionFile {
     topic: String,
     /// The next offset of each partition. Earlier versions know only this, and users may edit it.
     partitions: SortedMap<u32, u64>,
-    /// The whole positions. One counts only if it has the offset above.
+    /// The complete position in each partition's log. It counts only if its offset equals the one in `partitions`.
     #[serde(default)]
     logs: SortedMap<u32, RecordPosition>,
     /// `None` if the position is not stored.
@@ -44,6 +44,7 @@ impl PositionFile {
         let unwritable = |error: io::Error| problem(&format_args!("cannot store a position there: {error}"));
         let new = PositionFile { path: Some(writable_target(path).map_err(unwritable)?), ..new };
         let text = std::fs::read_to_string(path).map_err(|error| problem(&error))?;
+        // An editor may have added a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
             return Ok(new);
@@ -77,17 +78,19 @@ impl PositionFile {
 
     pub fn record(&mut self, position: RecordPosition) {
         let number = position.partition().number;
-        self.has_changed |= self.logs.get(&number) != Some(&position);
+        if self.logs.get(&number) != Some(&position) {
+            self.has_changed = true;
+        }
         self.partitions.insert(number, position.offset().value());
         self.logs.insert(number, position);
     }
 
     /// Replaces the file, if the position has changed.
     pub fn write(&mut self) -> Result<(), Failure> {
-        let has_changed = core::mem::take(&mut self.has_changed);
-        if !has_changed {
+        if !self.has_changed {
             return Ok(());
         }
+        self.has_changed = false;
         let Some(path) = &self.path else { return Ok(()) };
         let json = serde_json::to_vec(self)?;
         let written = match std::fs::metadata(path) {
@@ -110,7 +113,8 @@ fn writable_target(path: &Path) -> io::Result<PathBuf> {
         (Ok(_), target) => target,
         // A read-only file can still be replaced.
         (Err(_), Ok(target)) if target.is_file() => {
-            replace(&target, &std::fs::read(&target)?).map(|()| target)
+            replace(&target, &std::fs::read(&target)?)?;
+            Ok(target)
         }
         (Err(error), _) => Err(error),
     }

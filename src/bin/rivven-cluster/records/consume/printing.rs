@@ -1,6 +1,6 @@
 //! Prints records on another thread, so that a slow reader of the output holds up neither commits nor signals.
 //!
-//! The thread writes only when the output has room, and only as much as a pipe takes at once. So it can stop between two
+//! The thread writes only when the output has free space, and only as much as a pipe takes at once. So it can stop between two
 //! records, and knows exactly which ones it has written.
 
 use std::io;
@@ -20,58 +20,100 @@ use crate::output;
 use crate::output::Failure;
 use crate::records::format::{OutputFormat, add_line};
 
-/// Bytes that a pipe with room takes without blocking (`PIPE_BUF` on Linux).
+/// Bytes that a pipe with free space takes without blocking (`PIPE_BUF` on Linux).
 const CHUNK_BYTES: usize = 4096;
-/// Time for which the thread waits for room before it checks whether it is to stop.
+/// Time for which the thread waits for free space before it checks whether it is to stop.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
-type Job = (u32, Vec<Consumed>, oneshot::Sender<Result<bool, Failure>>);
+/// The value of [`Printer::remaining_records`] without `--count`.
+const UNLIMITED: u64 = u64::MAX;
 
 /// Prints one batch of records at a time, up to a total number.
 pub struct Printer {
     jobs: std::sync::mpsc::Sender<Job>,
     shared: Arc<Shared>,
-    /// Result of the batch in progress, and the offset of its first record.
-    running: Option<(oneshot::Receiver<Result<bool, Failure>>, Offset)>,
+    current_batch: Option<PendingBatch>,
     /// Number of records that may still be printed.
-    remaining: u64,
+    remaining_records: u64,
 }
 
+/// What a [`Printer`] is doing.
+pub enum PrinterState {
+    /// The current batch has not ended yet.
+    Printing,
+    /// The printer accepts another batch.
+    Ready,
+    /// No more records may follow, because the output is closed or the total is reached.
+    Finished,
+}
+
+/// A batch for the thread to print.
+struct Job {
+    partition: u32,
+    records: Vec<Consumed>,
+    result_sender: oneshot::Sender<Result<OutputState, Failure>>,
+}
+
+/// A batch whose result has not been received yet.
+struct PendingBatch {
+    first_offset: Offset,
+    result_receiver: oneshot::Receiver<Result<OutputState, Failure>>,
+}
+
+/// Whether the standard output still accepts records after a batch.
+enum OutputState {
+    Open,
+    Closed,
+}
+
+/// How the write of a chunk has ended.
+enum ChunkOutcome {
+    Written,
+    /// [`Printer::stop`] was called before the first byte.
+    Stopped,
+}
+
+/// The state that the printer shares with its thread.
 #[derive(Default)]
 struct Shared {
     /// Offset after the last record that was written completely.
-    written: AtomicU64,
+    printed_end_offset: AtomicU64,
     should_stop: AtomicBool,
 }
 
 impl Printer {
-    pub fn start(format: OutputFormat, count: Option<u64>) -> Result<Printer, Failure> {
-        let (jobs, queue) = std::sync::mpsc::channel::<Job>();
+    pub fn start(format: OutputFormat, record_limit: Option<u64>) -> Result<Printer, Failure> {
+        let (jobs, job_receiver) = std::sync::mpsc::channel::<Job>();
         let shared = Arc::new(Shared::default());
-        let own = Arc::clone(&shared);
+        let thread_shared = Arc::clone(&shared);
         // The process does not wait for this thread, which a terminal can block.
         std::thread::Builder::new().name("rivven output".to_owned()).spawn(move || {
-            for (partition, records, done) in queue {
-                let _ = done.send(own.print(partition, &records, format));
+            for Job { partition, records, result_sender } in job_receiver {
+                let _ = result_sender.send(thread_shared.print_batch(partition, &records, format));
             }
         })?;
-        Ok(Printer { jobs, shared, running: None, remaining: count.unwrap_or(u64::MAX) })
+        Ok(Printer {
+            jobs,
+            shared,
+            current_batch: None,
+            remaining_records: record_limit.unwrap_or(UNLIMITED),
+        })
     }
 
     /// Begins to print records. There must be at least one.
-    pub fn begin(&mut self, partition: u32, mut records: Vec<Consumed>) {
-        let first = records[0].offset;
-        let (done, result) = oneshot::channel();
-        records.truncate(to_usize(self.remaining));
-        self.shared.written.store(first.value(), Ordering::Release);
+    pub fn begin_batch(&mut self, partition: u32, mut records: Vec<Consumed>) {
+        let first_offset = records[0].offset;
+        let (result_sender, result_receiver) = oneshot::channel();
+        records.truncate(to_usize(self.remaining_records));
+        self.shared.printed_end_offset.store(first_offset.value(), Ordering::Release);
         self.shared.should_stop.store(false, Ordering::Release);
-        let _ = self.jobs.send((partition, records, done));
-        self.running = Some((result, first));
+        let _ = self.jobs.send(Job { partition, records, result_sender });
+        self.current_batch = Some(PendingBatch { first_offset, result_receiver });
     }
 
     /// Returns the offset after the last record that was written.
-    pub fn written(&self) -> Offset {
-        Offset::new(self.shared.written.load(Ordering::Acquire))
+    pub fn printed_end_offset(&self) -> Offset {
+        Offset::new(self.shared.printed_end_offset.load(Ordering::Acquire))
     }
 
     /// Makes the thread stop after the record that it is writing.
@@ -79,58 +121,86 @@ impl Printer {
         self.shared.should_stop.store(true, Ordering::Release);
     }
 
-    /// Waits up to `wait_limit` until the batch has ended. Then returns whether more records may follow: the pipe is open, and the
-    /// total is not reached. This is cancel safe.
-    pub async fn ended(&mut self, wait_limit: Duration) -> Result<Option<bool>, Failure> {
-        let Some((result, first)) = &mut self.running else { return Ok(Some(self.remaining > 0)) };
-        let first = *first;
-        let Ok(result) = timeout(wait_limit, result).await else { return Ok(None) };
-        self.running = None;
-        self.remaining -= self.written().value() - first.value();
-        Ok(Some(result?? && self.remaining > 0))
+    /// Waits up to `wait_limit` for the current batch to end. This is cancel safe.
+    pub async fn wait_for_batch(&mut self, wait_limit: Duration) -> Result<PrinterState, Failure> {
+        let Some(batch) = &mut self.current_batch else { return Ok(self.idle_state()) };
+        let first_offset = batch.first_offset;
+        let Ok(received) = timeout(wait_limit, &mut batch.result_receiver).await else {
+            return Ok(PrinterState::Printing);
+        };
+        self.current_batch = None;
+        self.remaining_records -= self.printed_end_offset().value() - first_offset.value();
+        let print_result = received?;
+        match print_result? {
+            OutputState::Open => Ok(self.idle_state()),
+            OutputState::Closed => Ok(PrinterState::Finished),
+        }
+    }
+
+    fn idle_state(&self) -> PrinterState {
+        if self.remaining_records > 0 { PrinterState::Ready } else { PrinterState::Finished }
     }
 }
 
 impl Shared {
-    /// Returns `false` if the output is closed.
-    fn print(&self, partition: u32, records: &[Consumed], format: OutputFormat) -> Result<bool, Failure> {
-        let mut chunk = Vec::new();
-        let mut end = 0;
+    /// Prints records in chunks of whole lines, until all are written or the printer is stopped.
+    fn print_batch(
+        &self,
+        partition: u32,
+        records: &[Consumed],
+        format: OutputFormat,
+    ) -> Result<OutputState, Failure> {
+        let mut buffer = Vec::new();
+        let mut chunk_end_offset = Offset::default();
         for record in records {
-            let before = chunk.len();
-            add_line(&mut chunk, partition, record, format)?;
-            if before > 0 && chunk.len() > CHUNK_BYTES {
-                match self.write(&chunk[..before], end) {
-                    Ok(true) => chunk.drain(..before),
-                    stopped => return Ok(output::check_write(stopped.map(drop))),
+            let chunk_bytes = buffer.len();
+            add_line(&mut buffer, partition, record, format)?;
+            // If the new line does not fit, the lines before it are a chunk.
+            if chunk_bytes > 0 && buffer.len() > CHUNK_BYTES {
+                match self.write_chunk(&buffer[..chunk_bytes], chunk_end_offset) {
+                    Ok(ChunkOutcome::Written) => buffer.drain(..chunk_bytes),
+                    Ok(ChunkOutcome::Stopped) => return Ok(OutputState::Open),
+                    Err(error) => return Ok(record_write_error(error)),
                 };
             }
-            end = record.offset.next().value();
+            chunk_end_offset = record.offset.next();
         }
-        Ok(output::check_write(self.write(&chunk, end).map(drop)))
+        match self.write_chunk(&buffer, chunk_end_offset) {
+            Ok(ChunkOutcome::Written | ChunkOutcome::Stopped) => Ok(OutputState::Open),
+            Err(error) => Ok(record_write_error(error)),
+        }
     }
 
-    /// Writes the lines before the offset `end`. Returns `false` if it was stopped before the first byte.
-    fn write(&self, lines: &[u8], end: u64) -> io::Result<bool> {
-        let out = io::stdout();
-        let mut rest = lines;
-        while !rest.is_empty() {
-            let writable = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&POLL_TIMEOUT));
-            if rest.len() == lines.len() && self.should_stop.load(Ordering::Acquire) {
-                return Ok(false);
+    /// Writes whole lines, which hold the records before `end_offset`.
+    fn write_chunk(&self, chunk: &[u8], end_offset: Offset) -> io::Result<ChunkOutcome> {
+        let stdout = io::stdout();
+        let mut written_bytes = 0;
+        while written_bytes < chunk.len() {
+            let poll_result = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], Some(&POLL_TIMEOUT));
+            let has_begun = written_bytes > 0;
+            if !has_begun && self.should_stop.load(Ordering::Acquire) {
+                return Ok(ChunkOutcome::Stopped);
             }
-            let written = match writable {
+            let write_end = chunk.len().min(written_bytes + CHUNK_BYTES);
+            let write_result = match poll_result {
+                // The poll has timed out.
                 Ok(0) => continue,
-                Ok(_) => write(&out, &rest[..rest.len().min(CHUNK_BYTES)]),
+                Ok(_) => write(&stdout, &chunk[written_bytes..write_end]),
                 Err(error) => Err(error),
             };
-            match written {
-                Ok(length) => rest = &rest[length..],
+            match write_result {
+                Ok(length) => written_bytes += length,
                 Err(Errno::INTR | Errno::AGAIN) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        self.written.store(end, Ordering::Release);
-        Ok(true)
+        self.printed_end_offset.store(end_offset.value(), Ordering::Release);
+        Ok(ChunkOutcome::Written)
     }
+}
+
+/// Stores the error for the end of the command. After any error, the output counts as closed.
+fn record_write_error(error: io::Error) -> OutputState {
+    output::check_write(Err(error));
+    OutputState::Closed
 }

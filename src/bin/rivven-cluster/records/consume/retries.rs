@@ -35,7 +35,7 @@ impl Retries {
         self.follows && (self.was_permitted || denial != DenialKind::Permission)
     }
 
-    /// Records a failure, and returns whether it differs from the last one.
+    /// Records a failure, and returns whether it differs from the last one. A failure without a denial is an outage.
     pub(super) fn is_new(&mut self, denial: Option<DenialKind>) -> bool {
         let cause = denial.map_or(Cause::Outage, Cause::Denial);
         let is_new = self.reported != Some(cause);
@@ -46,6 +46,7 @@ impl Retries {
 
 async fn is_permitted(client: &Client, topic: &str, group: Option<&str>) -> bool {
     let Ok(grants) = client.own_grants().await else { return false };
+    // A client without a list of grants is unrestricted.
     let Some(grants) = grants else { return true };
     let caller = Caller::Client.into();
     let has = |access, resource, name| {
