@@ -80,9 +80,7 @@ pub enum WireError {
         found: u16,
     },
     /// The body was changed after the sender computed its checksum.
-    #[error(
-        "the checksum of a frame of kind {kind} does not match: {found:#010x}, not {expected_checksum:#010x}"
-    )]
+    #[error("the checksum of a frame of kind {kind} does not match: {found:#010x}, not {expected:#010x}")]
     Checksum {
         /// The kind of the frame.
         kind: u8,

@@ -64,11 +64,10 @@ impl ClientFile {
         for (line_number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
             // The line is not quoted, because the file has a key.
             let label = line.split_once(':').map(|(label, _)| label.trim());
-            if label.is_some_and(|label| label.starts_with(char::is_alphanumeric))
-                && [ADDRESSES_LABEL, LINEAGE_LABEL]
-                    .iter()
-                    .all(|known_label| value_of(line, known_label).is_none())
-            {
+            let has_label = label.is_some_and(|label| label.starts_with(char::is_alphanumeric));
+            let is_label_known =
+                value_of(line, ADDRESSES_LABEL).is_some() || value_of(line, LINEAGE_LABEL).is_some();
+            if has_label && !is_label_known {
                 tracing::warn!(
                     "line {line_number} of {} is ignored: it begins with neither `{ADDRESSES_LABEL}` nor `{LINEAGE_LABEL}`",
                     path.display()

@@ -41,14 +41,14 @@ impl NodeFile {
     pub fn has_lost_its_data(&self) -> bool {
         let data_dir = &self.runnable.data_dir;
         let has_marker = self.path.with_file_name(MARKER_FILE).exists();
-        let is_unmarked = has_marker
-            && *data_dir == self.path.with_file_name("data")
-            && !data_dir.join(MARKER_FILE).exists();
+        let is_default_dir = *data_dir == self.path.with_file_name("data");
+        // `init` and `join` put a marker into the default data directory, too.
+        let has_lost_marker = has_marker && is_default_dir && !data_dir.join(MARKER_FILE).exists();
         let has_no_way_to_join = self.founding_rule() != Founding::Unrestricted
             && self.settings.peers.is_empty()
             && !self.is_new_initial_member();
-        (self.has_been_member() || is_unmarked || has_no_way_to_join)
-            && has_store(data_dir).is_ok_and(|has_store| !has_store)
+        let should_have_data = self.has_been_member() || has_lost_marker || has_no_way_to_join;
+        should_have_data && has_store(data_dir).is_ok_and(|has_store| !has_store)
     }
 
     /// Reads the data directory of a node of this cluster.

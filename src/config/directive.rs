@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::base::redact::redact_path;
 
-/// A comment that says something to this program. What follows its label is for people.
+/// A comment line that this program recognizes by its `label`. The `explanation` after the label is for operators.
 pub(super) struct Directive {
     label: &'static str,
     explanation: &'static str,
@@ -58,6 +58,7 @@ impl Directive {
         file.sync_all()
     }
 
+    /// Returns the text that adds this line to `text`. It is empty if the line is there already, or cannot be added.
     fn suffix_to_append(&self, text: &str) -> String {
         // UTF-16 without a byte order mark can pass for UTF-8.
         if self.is_in(text) || text.contains('\0') {

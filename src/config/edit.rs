@@ -6,6 +6,7 @@ use core::ops::Range;
 pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> Option<String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    // The lines of the mapping that the search has descended into, and the indentation of its keys.
     let mut block = 0..lines.len();
     let mut indent = 0;
     for name in ["cluster"].into_iter().chain(section) {
@@ -36,7 +37,8 @@ fn find_entry(lines: &[String], block: &Range<usize>, indent: usize, key: &str) 
     let nested_lines = (start + 1..block.end)
         .filter(|index| is_content(&lines[*index]))
         .take_while(|index| is_nested(&lines[*index]));
-    Some(start..nested_lines.last().unwrap_or(start) + 1)
+    let last_line = nested_lines.last().unwrap_or(start);
+    Some(start..last_line + 1)
 }
 
 fn is_content(line: &str) -> bool {

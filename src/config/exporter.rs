@@ -15,6 +15,7 @@ use crate::driver::meter::{self, BUCKETS, Metric};
 /// A recorder. Clones share their metrics.
 #[derive(Clone)]
 pub(super) struct Exporter {
+    /// Records all metrics except the histograms of this library.
     fallback: Arc<PrometheusRecorder>,
     histograms: Arc<[Arc<Buckets>]>,
 }
@@ -23,7 +24,7 @@ struct Buckets {
     metric: Metric,
     /// The samples up to each bound that exceed the bound before it, and then those above all bounds.
     counts: [AtomicU64; BUCKETS.len() + 1],
-    /// The bits of a float.
+    /// Sum of all samples, as the bits of an `f64`.
     sum: AtomicU64,
 }
 

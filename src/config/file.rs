@@ -370,9 +370,10 @@ impl Settings {
         let credentials = files.read()?;
         let certified_cluster = &credentials.identity().cluster;
         let file = files.certificate.display();
-        let Some(name) = self.name.as_ref().filter(|name| *name != certified_cluster) else {
+        let Some(name) = &self.name else { return Ok(credentials) };
+        if name == certified_cluster {
             return Ok(credentials);
-        };
+        }
         let problem = format!(
             "cluster.name is {name}, but {file} is for cluster {certified_cluster}: use the certificate of this cluster"
         );
@@ -442,7 +443,7 @@ async fn remember_members(node: Handle, file: NodeFile) {
             if stored_addresses.as_ref() != Some(&addresses) {
                 stored_addresses = Some(addresses);
                 let file = file.clone();
-                // Both are aids that the node can do without, for example in a read-only directory.
+                // The node can do without the marker and the addresses, for example in a read-only directory.
                 let _ = spawn_blocking(move || {
                     let marker = file.path.with_file_name(MARKER_FILE);
                     if is_first_reply && marker.exists() {

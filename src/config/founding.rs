@@ -31,7 +31,8 @@ use crate::storage::segments::{has_unused_store, is_store_file};
 impl NodeFile {
     /// Returns what entitles this node to bootstrap a cluster.
     pub(super) fn founding_rule(&self) -> Founding {
-        if self.founds || !(self.has_enrolled_comment || self.is_in_node_directory()) {
+        let is_set_up_by_command = || self.has_enrolled_comment || self.is_in_node_directory();
+        if self.founds || !is_set_up_by_command() {
             Founding::Unrestricted
         } else if self.has_been_member() {
             Founding::Never

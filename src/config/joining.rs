@@ -98,6 +98,7 @@ impl Joined {
 
 /// What a join has to do.
 enum Plan {
+    /// Leave the directory as it is, and report this result.
     NoChange(Joined),
     /// Join with a new key, and replace this member.
     Enroll(Option<NodeId>),
@@ -279,7 +280,8 @@ impl NodeFolder {
         Ok(Plan::Enroll(former))
     }
 
-    /// Describes an option that the node in this directory does not have, and what to do instead.
+    /// Describes an option that the node in this directory does not have, and what to do instead. The text continues the
+    /// sentence "already holds node N".
     fn describe_conflict(
         &self,
         config: &JoinConfig,
@@ -318,11 +320,14 @@ impl NodeFolder {
     /// Returns whether the node of this directory answers at another address than the one in its file.
     async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
         let Ok((client, own_address)) = self.client(members) else { return false };
-        let listed_members = client.members().await.into_iter().flat_map(|members| members.members);
-        let address = listed_members.filter(|member| member.node == node).find_map(|member| member.address);
-        let is_running = match address.filter(|address| *address != own_address) {
-            Some(address) => client.status(&address).await.is_ok_and(|status| status.node == node),
-            None => false,
+        let listed_members = client.members().await.map(|reply| reply.members).unwrap_or_default();
+        let address =
+            listed_members.into_iter().filter(|member| member.node == node).find_map(|member| member.address);
+        let is_running = match address {
+            Some(address) if address != own_address => {
+                client.status(&address).await.is_ok_and(|status| status.node == node)
+            }
+            Some(_) | None => false,
         };
         client.close();
         is_running
@@ -502,11 +507,10 @@ impl NodeFolder {
         new_key: &str,
         former: Option<NodeId>,
     ) -> io::Result<Option<PathBuf>> {
-        let Some(former_key) =
-            fs::read(self.path().join("node.key")).ok().filter(|former_key| former_key != new_key.as_bytes())
-        else {
+        let Ok(former_key) = fs::read(self.path().join("node.key")) else { return Ok(None) };
+        if former_key == new_key.as_bytes() {
             return Ok(None);
-        };
+        }
         let mut dir_name =
             former.map_or(format!("{FORMER_PREFIX}node"), |former| format!("{FORMER_PREFIX}{former}"));
         while let Ok(kept_key) = fs::read(self.path().join(&dir_name).join("node.key")) {

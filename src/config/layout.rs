@@ -5,10 +5,11 @@ use std::{fs, io};
 
 /// The configuration file.
 pub(super) const CONFIG_FILE: &str = "node.yaml";
-/// Names next to the file: the CA directory, the request that registers the first token, and the marker of `init` and
-/// `join`.
+/// The directory of the CA, next to the configuration file.
 pub(super) const AUTHORITY_DIR: &str = "authority";
+/// The request that registers the first join token. `init` writes it, and the node deletes it once it has succeeded.
 pub(super) const FIRST_TOKEN_FILE: &str = "first-token.pub";
+/// The marker of `init` and `join`. It is empty until the node has been a member, and then contains its ID.
 pub(super) const MARKER_FILE: &str = "enrolled";
 /// Prefix of the subdirectory into which `join` moves the data of a former node. Its ID follows.
 pub(super) const REMOVED_PREFIX: &str = "removed-";

@@ -77,7 +77,7 @@ impl NodeFile {
         store(&next_to_file, &address_lines(members))
     }
 
-    /// Does the same for the node itself, which can also use its data directory.
+    /// Stores the addresses of the members for the running node, which can fall back to its data directory.
     pub(super) fn remember_own_members(&self, members: &Members) -> io::Result<()> {
         self.store_with_fallback(MEMBERS_CACHE, &address_lines(members))
     }
@@ -109,6 +109,7 @@ impl NodeFile {
         }
     }
 
+    /// Stores a cache next to the configuration file or, if that fails, in the data directory.
     fn store_with_fallback(&self, name: &str, text: &str) -> io::Result<()> {
         let [next_to_file, in_data_dir] = self.cache_paths(name);
         if store(&next_to_file, text).is_err() {

@@ -306,13 +306,16 @@ impl NodeFile {
         // If this directory is a copy, the original answers at its own address.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
         if is_independent {
-            return check_addresses(addresses, true, &credentials, self.own_address()?);
+            return check_addresses(addresses, is_independent, &credentials, self.own_address()?);
         }
         let obstacle = find_running(&credentials, addresses, |address, status| match status {
             Some(status) => reaches_quorum(status).then_some(OfflineError::HasQuorum(address)),
             None => Some(OfflineError::RefusedByMember(address)),
         });
-        obstacle.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
+        match obstacle.map_err(OfflineError::Search)? {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Stores the lineage after a recovery, and forgets the addresses of the former members.
@@ -346,7 +349,8 @@ fn check_addresses(
         members.iter().filter(|address| *address != own_address).chain([own_address]).cloned().collect();
     let obstacle = find_running(credentials, addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
-        if address != *own_address && status.is_some_and(|status| status.formation.cluster().is_none()) {
+        let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
+        if address != *own_address && has_no_cluster {
             None
         } else if !members.contains(&address) {
             Some(OfflineError::AddressTaken(address))
@@ -356,5 +360,8 @@ fn check_addresses(
             Some(OfflineError::StillRuns(address))
         }
     });
-    obstacle.map_err(OfflineError::Search)?.map_or(Ok(()), Err)
+    match obstacle.map_err(OfflineError::Search)? {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }

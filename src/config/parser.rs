@@ -198,8 +198,7 @@ fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
         if !has_cluster_section(text) {
             return not_a_node_file(text, line);
         }
-        let line_number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
-        let source_line = line_number.checked_sub(1).and_then(|line_number| text.lines().nth(line_number));
+        let source_line = line.and_then(|line_number| line_at(text, line_number));
         let problem = explain_error(&error.to_string(), source_line);
         // A short line of a key cannot be recognized without the other lines.
         let is_part_of_private_key = |source_line: &&str| {
@@ -211,6 +210,12 @@ fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
         };
         ConfigError { key: redact_key(&key), line, problem: redact_key(&problem) }
     })
+}
+
+/// Returns a line of `text`, counted from 1. The parser reports an unknown line as 0.
+fn line_at(text: &str, line_number: u64) -> Option<&str> {
+    let index = usize::try_from(line_number.checked_sub(1)?).ok()?;
+    text.lines().nth(index)
 }
 
 /// Returns whether a text that may be invalid YAML has the key `cluster`.
@@ -328,7 +333,9 @@ const GOSSIP_PORT: u16 = 7946;
 fn read_gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
     let Some(section) = &cluster.gossip else { return Ok(None) };
     let bind_port = section.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
-    if let Some(port) = section.bind_port.as_ref().filter(|port| port.value == 0) {
+    if let Some(port) = &section.bind_port
+        && port.value == 0
+    {
         return Err(invalid_value("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
     }
     if bind_port == bind.port() {

@@ -56,91 +56,96 @@ pub(super) struct Section {
 /// Default number of replicas of a partition.
 const REPLICATION_FACTOR: u16 = 3;
 
+/// Default weight of a node on the ring.
+const WEIGHT: u32 = 1;
+
 pub(super) fn read(
-    given: &Section,
+    section: &Section,
     rack: Option<&str>,
     memory: MemoryBudget,
 ) -> Result<PartitioningSettings, ConfigError> {
-    let replication_factor = number("replication_factor", given.replication_factor.as_ref())?;
-    let replication_factor = replication_factor.unwrap_or(REPLICATION_FACTOR);
-    let min_in_sync = number("min_in_sync", given.min_in_sync.as_ref())?;
-    if let Some(min) = min_in_sync
-        && let Some(configured) = &given.min_in_sync
-        && min > replication_factor
+    let replication_factor = read_positive("replication_factor", section.replication_factor.as_ref())?
+        .unwrap_or(REPLICATION_FACTOR);
+    let min_in_sync = read_positive("min_in_sync", section.min_in_sync.as_ref())?;
+    if let Some(configured) = &section.min_in_sync
+        && configured.value > u64::from(replication_factor)
     {
         let problem = format!(
             "this many replicas can never be in sync: use at most replication_factor, which is {replication_factor}"
         );
         return Err(invalid_value("cluster.partitioning.min_in_sync", configured, &problem));
     }
-    Ok(PartitioningSettings {
-        node: Partitioning {
-            weight: number("weight", given.weight.as_ref())?.unwrap_or(1),
-            rack: rack.map(str::to_owned),
-            settings: settings(given)?,
-            replicas: memory.replicas(replicas(given)?),
-            features: FEATURE_LEVEL,
-        },
-        virtual_nodes: number("virtual_nodes", given.virtual_nodes.as_ref())?.unwrap_or(VIRTUAL_NODES),
-        replication_factor,
-        min_in_sync,
-    })
+    let node = Partitioning {
+        weight: read_positive("weight", section.weight.as_ref())?.unwrap_or(WEIGHT),
+        rack: rack.map(str::to_owned),
+        settings: read_controller_settings(section)?,
+        replicas: memory.replicas(read_replication_settings(section)?),
+        features: FEATURE_LEVEL,
+    };
+    let virtual_nodes =
+        read_positive("virtual_nodes", section.virtual_nodes.as_ref())?.unwrap_or(VIRTUAL_NODES);
+    Ok(PartitioningSettings { node, virtual_nodes, replication_factor, min_in_sync })
 }
 
-fn replicas(given: &Section) -> Result<replicas::Settings, ConfigError> {
+fn read_replication_settings(section: &Section) -> Result<replicas::Settings, ConfigError> {
     let default = replicas::Settings::default();
-    let millis = |key: &str, given: &Option<Spanned<u64>>, default: Duration| {
-        let given: Option<u64> = number(key, given.as_ref())?;
-        Ok(given.map_or(default, Duration::from_millis))
-    };
-    let lag_max = millis("replica_lag_max_ms", &given.replica_lag_max_ms, default.replica.lag_max)?;
-    let wait_max = millis("fetch_wait_max_ms", &given.fetch_wait_max_ms, default.wait_max)?;
-    let replica = replica::Settings { lag_max, ..default.replica };
-    Ok(replicas::Settings { replica, wait_max, ..default })
+    let lag_max_ms = read_positive("replica_lag_max_ms", section.replica_lag_max_ms.as_ref())?;
+    let wait_max_ms = read_positive("fetch_wait_max_ms", section.fetch_wait_max_ms.as_ref())?;
+    let lag_max = lag_max_ms.map_or(default.replica.lag_max, Duration::from_millis);
+    let wait_max = wait_max_ms.map_or(default.wait_max, Duration::from_millis);
+    Ok(replicas::Settings { replica: replica::Settings { lag_max, ..default.replica }, wait_max, ..default })
 }
 
-fn settings(given: &Section) -> Result<Settings, ConfigError> {
+fn read_controller_settings(section: &Section) -> Result<Settings, ConfigError> {
     let default = Settings::default();
-    let millis = |given: &Option<Spanned<u64>>, default: Duration| {
-        given.as_ref().map_or(default, |given| Duration::from_millis(given.value))
+    let duration_or = |configured_ms: &Option<Spanned<u64>>, default: Duration| {
+        configured_ms.as_ref().map_or(default, |millis| Duration::from_millis(millis.value))
     };
-    let replace_after = given.replace_after_s.as_ref();
+    let replace_after_s = section.replace_after_s.as_ref();
     let limits = Limits {
-        per_node: number("moves_per_node", given.moves_per_node.as_ref())?.unwrap_or(default.limits.per_node),
-        total: number("moves_total", given.moves_total.as_ref())?.unwrap_or(default.limits.total),
+        per_node: read_positive("moves_per_node", section.moves_per_node.as_ref())?
+            .unwrap_or(default.limits.per_node),
+        total: read_positive("moves_total", section.moves_total.as_ref())?.unwrap_or(default.limits.total),
     };
     let settings = Settings {
-        fence_delay: millis(&given.fence_delay_ms, default.fence_delay),
-        silence_max: millis(&given.silence_max_ms, default.silence_max),
-        unfence_hold: millis(&given.unfence_hold_ms, default.unfence_hold),
-        replace_after: replace_after.map_or(default.replace_after, |given| Duration::from_secs(given.value)),
+        fence_delay: duration_or(&section.fence_delay_ms, default.fence_delay),
+        silence_max: duration_or(&section.silence_max_ms, default.silence_max),
+        unfence_hold: duration_or(&section.unfence_hold_ms, default.unfence_hold),
+        replace_after: replace_after_s
+            .map_or(default.replace_after, |seconds| Duration::from_secs(seconds.value)),
         limits,
         ..default
     };
-    settings.validate().map_err(|error: SettingsError| {
-        let (key, line) = match error {
-            SettingsError::TooStrict { .. } => ("silence_max_ms", given.silence_max_ms.as_ref()),
-            SettingsError::NoInterval
-            | SettingsError::TooHasty { .. }
-            | SettingsError::Weightless
-            | SettingsError::NoMoves => ("fence_delay_ms", given.fence_delay_ms.as_ref()),
-        };
-        // The wrong key may be missing from the file and have its default. The error then has the line of the other
-        // key.
-        let line = line.or(given.fence_delay_ms.as_ref()).or(given.silence_max_ms.as_ref());
-        let line = line.and_then(|line| line_of(line.referenced));
-        ConfigError { key: format!("cluster.partitioning.{key}"), line, problem: error.to_string() }
-    })?;
+    settings.validate().map_err(|error| to_config_error(section, &error))?;
     Ok(settings)
 }
 
-/// Returns a number of 1 or more that fits into `T`.
-fn number<T: TryFrom<u64>>(key: &str, given: Option<&Spanned<u64>>) -> Result<Option<T>, ConfigError> {
-    let key = format!("cluster.partitioning.{key}");
-    check_positive(&key, given)?;
-    let fits = |given: &Spanned<u64>| {
-        T::try_from(given.value)
-            .map_err(|_| invalid_value(&key, given, "the number is too large: use a smaller one"))
+/// Attributes an error in the controller's settings to a key and a line of the file.
+fn to_config_error(section: &Section, error: &SettingsError) -> ConfigError {
+    let fence_delay = section.fence_delay_ms.as_ref();
+    let silence_max = section.silence_max_ms.as_ref();
+    // The invalid key may be missing from the file and have its default. The error then has the line of the other key.
+    let (key, configured) = match error {
+        SettingsError::TooStrict { .. } => ("silence_max_ms", silence_max.or(fence_delay)),
+        SettingsError::NoInterval
+        | SettingsError::TooHasty { .. }
+        | SettingsError::Weightless
+        | SettingsError::NoMoves => ("fence_delay_ms", fence_delay.or(silence_max)),
     };
-    given.map(fits).transpose()
+    let line = configured.and_then(|value| line_of(value.referenced));
+    ConfigError { key: format!("cluster.partitioning.{key}"), line, problem: error.to_string() }
+}
+
+/// Reads a number that must be 1 or more, and fit into `T`. Returns `None` if the file omits the key.
+fn read_positive<T: TryFrom<u64>>(
+    key: &str,
+    configured: Option<&Spanned<u64>>,
+) -> Result<Option<T>, ConfigError> {
+    let key_path = format!("cluster.partitioning.{key}");
+    check_positive(&key_path, configured)?;
+    let Some(configured) = configured else { return Ok(None) };
+    match T::try_from(configured.value) {
+        Ok(number) => Ok(Some(number)),
+        Err(_) => Err(invalid_value(&key_path, configured, "the number is too large: use a smaller one")),
+    }
 }

@@ -103,10 +103,9 @@ impl NodeFolder {
     ) -> Result<Contents, OfflineError> {
         let _lock = self.lock()?;
         let existing_file = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
-        if existing_file.is_some()
-            || options.authority.is_some()
-            || Authority::exists(&self.path().join(AUTHORITY_DIR))
-        {
+        let has_authority =
+            || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY_DIR));
+        if existing_file.is_some() || has_authority() {
             // Otherwise the restore fails for lack of a CA, and `init` is the next step.
             self.begin_restore()?;
         }
@@ -188,13 +187,13 @@ impl NodeFolder {
                           first to create a new CA";
             return Err(FolderError::Occupied(redact_path(&path), advice.to_owned()));
         }
-        match Authority::read(&path)?.name().filter(|name| name != owner.cluster.as_str()) {
-            Some(name) => {
+        match Authority::read(&path)?.name() {
+            Some(name) if name != owner.cluster.as_str() => {
                 let reason =
                     format!("is the CA of cluster {name}, but the backup is of cluster {}", owner.cluster);
                 Err(FolderError::Occupied(path, reason))
             }
-            None => Ok(path),
+            Some(_) | None => Ok(path),
         }
     }
 

@@ -42,7 +42,8 @@ pub(super) fn reaches_quorum(status: &Status) -> bool {
     let Some(raft) = &status.raft else { return false };
     let connected_peers = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
     let reached_nodes: Vec<_> = connected_peers.filter_map(|peer| peer.node).chain([status.node]).collect();
-    raft.voters.iter().filter(|voter| reached_nodes.contains(voter)).count() > raft.voters.len() / 2
+    let reached_voter_count = raft.voters.iter().filter(|voter| reached_nodes.contains(voter)).count();
+    reached_voter_count > raft.voters.len() / 2
 }
 
 async fn first_finding<T>(

@@ -145,6 +145,7 @@ fn yaml_list(peers: &[PeerName]) -> String {
     format!("{:?}", peers.iter().map(PeerName::as_str).collect::<Vec<_>>())
 }
 
+/// Returns the configuration file of a new node.
 pub(super) fn render(
     node: NodeId,
     address: &PeerName,

@@ -3,6 +3,8 @@
 use super::error::ConfigError;
 use crate::base::redact::is_binary;
 
+const UTF8_BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
 /// Decodes a file from UTF-8 or UTF-16, with or without a byte order mark (YAML 1.2, §5.2).
 ///
 /// # Errors
@@ -18,12 +20,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
         })
     };
     match bytes {
+        // UTF-16 with a byte order mark.
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        // UTF-16 without one: the first character is ASCII, so its high byte is zero.
         [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
         [0, first, ..] if *first != 0 => decode_utf16(bytes, u16::from_be_bytes),
         _ => {
-            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            let text = bytes.strip_prefix(UTF8_BYTE_ORDER_MARK).unwrap_or(bytes);
             core::str::from_utf8(text).map(str::to_owned).map_err(|error| {
                 let valid_prefix = &text[..error.valid_up_to()];
                 let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;

@@ -8,6 +8,12 @@ use super::settings::Settings;
 use crate::base::primitives::to_u64;
 use crate::quic::ignored;
 
+/// Largest size whose unit is probably missing.
+const TINY_BYTES_MAX: u64 = 1024;
+
+/// Shortest time that was probably meant as milliseconds.
+const PLAUSIBLE_TIME_MIN: Duration = Duration::from_millis(100);
+
 impl NodeFile {
     /// Describes each setting that is valid, but probably does not have the intended effect. A node logs these when it starts.
     #[must_use]
@@ -18,7 +24,7 @@ impl NodeFile {
         warnings
     }
 
-    /// Leaves out those that the start of any node finds.
+    /// Returns the warnings that only a configuration file can cause. Every node checks for the others when it starts.
     pub(super) fn warnings_of_file(&self) -> Vec<String> {
         let mut warnings = self.missing_comment_warnings();
         warnings.extend(
@@ -58,7 +64,7 @@ impl NodeFile {
             ("limits.snapshot_state_bytes_max", limits.snapshot_state_bytes_max),
             ("partitioning.scrub_bytes_per_s", self.scrub_rate.unwrap_or_default()),
         ];
-        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=1024).contains(bytes));
+        let tiny = sizes.into_iter().filter(|(_, bytes)| (1..=TINY_BYTES_MAX).contains(bytes));
         tiny.map(|(key, bytes)| {
             format!("{key} is only {bytes} bytes; write `{bytes}KiB` or `{bytes}MiB` if you mean that")
         })
@@ -82,7 +88,7 @@ fn tiny_time_warnings(settings: &Settings) -> Vec<String> {
     let mut warnings = Vec::new();
     for (key, time) in times {
         if let Some(time) = time
-            && time < Duration::from_millis(100)
+            && time < PLAUSIBLE_TIME_MIN
         {
             let millis = time.as_millis();
             warnings.push(format!("{key} is only {millis} ms; write `{millis}s` if you mean that"));

@@ -68,6 +68,7 @@ impl HashRedactor {
         hash.iter().copied().cycle().take(bytes.len()).collect()
     }
 
+    /// Replaces a malformed entry with another malformed one.
     fn malformed_entry(&self, bytes: &[u8]) -> Bytes {
         let mut malformed = BytesMut::from(&self.hash_of_same_length(bytes)[..]);
         if let Some(first) = malformed.first_mut() {
@@ -80,6 +81,7 @@ impl HashRedactor {
     /// replacement has a correct checksum and a wrong length, too.
     fn damaged_records(&self, bytes: &[u8]) -> Bytes {
         if records::is_sound(bytes) {
+            // A length that is read from these bytes exceeds the records.
             let content = vec![u8::MAX - 1; bytes.len() - CHECKSUM_BYTES];
             return [&records::checksum(&content).to_le_bytes()[..], &content].concat().into();
         }
@@ -233,12 +235,12 @@ mod tests {
     fn hashed_payloads_keep_their_length_and_digest() {
         let plain = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.plain(bytes);
         for text in ["", "x", "seven77", "exactly8", "something longer than that"] {
-            is_head_unredacted(text, text.as_bytes(), b"something else", plain);
+            is_kept(text, text.as_bytes(), b"something else", plain);
         }
         let entry = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.entry(bytes);
         let sealed = |text: &'static str| Proposal::Command(text.into()).seal(ClusterTime::default());
-        is_head_unredacted("an entry", &sealed("a command"), &sealed("another one"), entry);
-        is_head_unredacted("no entry", &[0xee; 20], &[0xee; 21], entry);
+        is_kept("an entry", &sealed("a command"), &sealed("another one"), entry);
+        is_kept("no entry", &[0xee; 20], &[0xee; 21], entry);
         let packed = |value: &'static str| {
             records::encode(&[
                 Record { key: Some("key".into()), value: value.into() },
@@ -246,11 +248,11 @@ mod tests {
             ])
         };
         let write = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.records(bytes);
-        is_head_unredacted("records", &packed("a value"), &packed("a valve"), write);
-        is_head_unredacted("damaged records", &packed("a value")[1..], b"", write);
+        is_kept("records", &packed("a value"), &packed("a valve"), write);
+        is_kept("damaged records", &packed("a value")[1..], b"", write);
         let lies = [&[u8::MAX - 1; 4][..], &[1; 20]].concat();
         let lies = [&records::checksum(&lies).to_le_bytes()[..], &lies].concat();
-        is_head_unredacted("records that lie about a length", &lies, b"", write);
+        is_kept("records that lie about a length", &lies, b"", write);
         let disguise = HashRedactor::new(KEY).records(&lies);
         assert!(records::is_sound(disguise.as_ref()) && records::parts(disguise.as_ref()).is_none());
         assert!(records::is_sound(HashRedactor::new(KEY).records(&packed("a value")).as_ref()));

@@ -29,6 +29,9 @@ pub const FLIGHT_FORMAT: u32 = 16;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Size of the length and the checksum before the head and before each row.
+const FRAME_HEADER_BYTES: usize = 16;
+
 /// Size in bytes at which a row of steps ends.
 const ROW_BYTES: usize = 256 * 1024;
 
@@ -167,7 +170,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
         let redactor = self.redactor.clone();
         let row = with_redaction(redactor.as_ref(), || self.encode_row());
         self.is_finished = row.is_empty();
-        let mut chunk = Vec::with_capacity(row.len() + 16);
+        let mut chunk = Vec::with_capacity(FRAME_HEADER_BYTES + row.len());
         write_frame(&row, &mut chunk);
         Some(chunk)
     }

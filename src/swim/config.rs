@@ -1,6 +1,7 @@
 //! Configuration of a member: identity, timeouts and safeguards against false positives.
 
 use core::net::SocketAddr;
+use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,9 @@ use super::logarithm::{self, ONE};
 use super::message::METADATA_MAX;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::{saturating_u32, saturating_u64, to_u64, to_usize};
+
+/// Valid values of [`Config::datagram_max`].
+const DATAGRAM_BYTES_RANGE: RangeInclusive<usize> = 512..=65_000;
 
 /// Minimum protocol period.
 const PERIOD_MIN: Duration = Duration::from_millis(10);
@@ -82,7 +86,7 @@ impl Config {
         if self.metadata.len() > METADATA_MAX {
             return Err(ConfigError::Metadata(self.metadata.len()));
         }
-        if !(512..=65_000).contains(&self.datagram_max) {
+        if !DATAGRAM_BYTES_RANGE.contains(&self.datagram_max) {
             return Err(ConfigError::Datagram(self.datagram_max));
         }
         Ok(())
@@ -329,7 +333,7 @@ pub enum IdConflictPolicy {
 /// Multiplies `duration` by a fixed-point factor.
 pub(super) fn scale(duration: Duration, factor: u64) -> Duration {
     let nanos = u128::from(saturating_u64(duration.as_nanos()));
-    Duration::from_nanos(saturating_u64((nanos * u128::from(factor)) >> 16))
+    Duration::from_nanos(saturating_u64(nanos * u128::from(factor) / u128::from(ONE)))
 }
 
 #[cfg(test)]

@@ -74,6 +74,18 @@ impl Epoch {
         Epoch(self.0 | 0xffff_ffff).next()
     }
 
+    /// Returns whether a claim by another member than the owner may carry this epoch.
+    pub(super) fn is_plausible_accusation(self, known: Option<Epoch>, wall: WallSeconds) -> bool {
+        let is_accusation = true;
+        self.is_plausible(is_accusation, known, wall)
+    }
+
+    /// Returns whether the owner may have published this epoch.
+    pub(super) fn is_plausible_from_owner(self, wall: WallSeconds) -> bool {
+        let is_accusation = false;
+        self.is_plausible(is_accusation, None, wall)
+    }
+
     /// Returns whether a claim may carry this epoch, given the member's `known` epoch and the wall-clock time.
     ///
     /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall`.

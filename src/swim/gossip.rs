@@ -44,6 +44,12 @@ struct List {
     tail: Option<MemberIndex>,
 }
 
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum ListEnd {
+    Front,
+    Back,
+}
+
 /// Position of a member in the queue.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 struct Link {
@@ -80,7 +86,7 @@ impl BroadcastQueue {
         if self.links.len() <= index.as_usize() {
             self.links.resize(table.index_bound(), Link::NONE);
         }
-        self.link(index, class_of(table.entry(index).state), 0, true);
+        self.link(index, class_of(table.entry(index).state), 0, ListEnd::Front);
     }
 
     /// Removes the update about a member from the queue.
@@ -94,7 +100,7 @@ impl BroadcastQueue {
         let Some((class, transmissions)) = self.queue_position(index) else { return };
         self.unlink(index);
         if transmissions + 1 < usize::from(transmissions_max).min(LISTS_PER_CLASS) {
-            self.link(index, class, transmissions + 1, false);
+            self.link(index, class, transmissions + 1, ListEnd::Back);
         }
         self.release_if_empty();
     }
@@ -136,14 +142,14 @@ impl BroadcastQueue {
         assert_eq!(queued.len(), self.length, "each piece of news is about a member");
     }
 
-    fn link(&mut self, index: MemberIndex, class: usize, transmissions: usize, at_front: bool) {
+    fn link(&mut self, index: MemberIndex, class: usize, transmissions: usize, end: ListEnd) {
         let lists = &mut self.lists[class];
         if lists.len() <= transmissions {
             lists.resize(transmissions + 1, List::default());
         }
         let list = &mut lists[transmissions];
         let list_number = list_number_of(class, transmissions);
-        if at_front {
+        if end == ListEnd::Front {
             self.links[index.as_usize()] = Link { previous: None, next: list.head, list: list_number };
             match list.head.replace(index) {
                 Some(old_head) => self.links[old_head.as_usize()].previous = Some(index),

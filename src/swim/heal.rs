@@ -12,7 +12,7 @@
 use core::time::Duration;
 
 use super::member::State;
-use super::message::{Body, Header, Kind};
+use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::seeds::Seed;
 use super::send::FirstItem;
 use super::state::Healing;
@@ -120,7 +120,8 @@ impl Swim {
         for _ in 0..DEAD_DRAWS_MAX {
             let Some(index) = self.table.random_dead(&mut self.rngs.heal) else { return };
             let to = self.target_at(index);
-            if self.table.entry(index).state == State::Dead && to.address.port() != 0 {
+            let has_address = to.address.port() != 0;
+            if self.table.entry(index).state == State::Dead && has_address {
                 self.send_heal_ping(to);
                 return;
             }
@@ -129,7 +130,7 @@ impl Swim {
 
     fn send_heal_ping(&mut self, to: Target) {
         self.stats.heal_pings += 1;
-        self.send(to, Kind::HealPing, Body::Empty, 0, FirstItem::OwnRecord);
+        self.send(to, Kind::HealPing, Body::Empty, NO_SEQUENCE, FirstItem::OwnRecord);
     }
 
     fn is_dead(&self, id: NodeId) -> bool {

@@ -134,7 +134,9 @@ impl Swim {
         let earlier_run = entry.filter(|entry| entry.boot != card.record.boot);
         let earlier_epoch_and_boot = earlier_run.map(|entry| (entry.epoch, entry.boot));
         if card.record.id == from {
-            self.apply_card(card, true, true);
+            let is_first_hand = true;
+            let should_gossip = true;
+            self.apply_card(card, is_first_hand, should_gossip);
         } else {
             self.stats.forged += 1;
         }
@@ -166,7 +168,9 @@ impl Swim {
             self.apply_own_id_claim(epoch, boot, None);
         }
         for card in cards.iter().take(WELCOME_MAX + 1) {
-            self.apply_card(card, card.record.id == from, false);
+            let is_first_hand = card.record.id == from;
+            let should_gossip = false;
+            self.apply_card(card, is_first_hand, should_gossip);
         }
         self.broadcasts.put(&self.table, MemberIndex::OWN);
         self.compare_tables(to);

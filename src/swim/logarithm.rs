@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn digits_is_the_ceiling_of_the_logarithm_of_one_more() {
-        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(exponent), [0, 1, 1, 2, 2, 3, 4, 5]);
+        assert_eq!([0, 1, 9, 10, 99, 100, 9_999, 10_000].map(digits), [0, 1, 1, 2, 2, 3, 4, 5]);
     }
 
     #[test]

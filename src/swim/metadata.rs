@@ -68,7 +68,8 @@ impl Swim {
         let cached_version = self.metadata_cache.version(id, boot);
         // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
         let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
-        if let Some(cached) = self.metadata_cache.by_member.get_mut(&id).filter(|cached| cached.hash == hash)
+        if let Some(cached) = self.metadata_cache.by_member.get_mut(&id)
+            && cached.hash == hash
         {
             cached.boot = boot;
             cached.version = version.max(cached_version);

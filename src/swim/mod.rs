@@ -244,7 +244,9 @@ impl Swim {
     /// Use this directly after [`start`](Swim::start), to begin with a known membership. It discards all queued
     /// outputs, including the initial requests to resolve the seeds.
     pub fn introduce(&mut self, record: &Record) {
-        self.apply_alive(record, None, true, false);
+        let is_first_hand = true;
+        let should_gossip = false;
+        self.apply_alive(record, None, is_first_hand, should_gossip);
         self.finish_step();
         self.outputs.clear();
     }
@@ -543,7 +545,7 @@ const STALL_MIN: Duration = Duration::from_millis(50);
 /// Amount by which a pause of this process raises the health score.
 const STALL_PENALTY: u32 = 2;
 
-/// Returns a random duration in `0..whole`.
+/// Returns a random duration in `0..bound`.
 fn random_delay(rng: &mut Stream, bound: Duration) -> Duration {
     let nanos = saturating_u64(bound.as_nanos()).max(1);
     Duration::from_nanos(rng.below(nanos))

@@ -26,7 +26,7 @@ use core::time::Duration;
 use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
 use super::member::{CompactAddress, Record, State};
-use super::message::{Body, Kind, METADATA_MAX, hash_of};
+use super::message::{Body, Kind, METADATA_MAX, NO_SEQUENCE, hash_of};
 use super::send::FirstItem;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
 use super::table::MemberIndex;
@@ -98,7 +98,7 @@ impl Swim {
             return;
         }
         let own_epoch = self.own.record.epoch;
-        if !epoch.is_plausible(true, Some(own_epoch), self.wall) {
+        if !epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
@@ -128,7 +128,7 @@ impl Swim {
     }
 
     pub(super) fn send_own_record(&mut self, to: Target) {
-        self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::OwnRecord);
+        self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::OwnRecord);
     }
 
     /// Announces this member with an epoch above both its own and `epoch`.
@@ -141,7 +141,7 @@ impl Swim {
         let own_epoch = self.own.record.epoch;
         let is_current =
             self.lifecycle != Lifecycle::Leaving && left_epoch.generation() >= own_epoch.generation();
-        if is_current && left_epoch.is_plausible(true, None, self.wall) {
+        if is_current && left_epoch.is_plausible_accusation(None, self.wall) {
             self.publish_epoch(left_epoch.next_generation());
         }
     }
@@ -160,7 +160,7 @@ impl Swim {
         if epoch < own_epoch || (epoch == own_epoch && self.own.is_own_claim(boot, address)) {
             return;
         }
-        if !epoch.is_plausible(true, Some(own_epoch), self.wall) {
+        if !epoch.is_plausible_accusation(Some(own_epoch), self.wall) {
             self.stats.implausible += 1;
             return;
         }
@@ -246,10 +246,11 @@ impl Swim {
     /// are as far ahead, the local clock is wrong now, and the epoch stays.
     pub(super) fn set_wall_clock(&mut self, wall: WallSeconds) {
         self.wall = wall;
-        let is_ahead = |epoch: Epoch| !epoch.is_plausible(false, None, wall);
-        if is_ahead(self.own.record.epoch)
-            && !self.members().skip(1).take(CLOCK_WITNESSES_MAX).any(|other| is_ahead(other.record.epoch))
-        {
+        let is_ahead = |epoch: Epoch| !epoch.is_plausible_from_owner(wall);
+        // The first member is this one.
+        let is_any_peer_ahead =
+            || self.members().skip(1).take(CLOCK_WITNESSES_MAX).any(|peer| is_ahead(peer.record.epoch));
+        if is_ahead(self.own.record.epoch) && !is_any_peer_ahead() {
             self.publish_epoch(Epoch::at_start(wall, None));
         }
     }

@@ -7,7 +7,7 @@
 use core::net::SocketAddr;
 
 use super::member::State;
-use super::message::{Body, Datagram, Header, Kind, MAJOR_VERSION, Malformed, Update};
+use super::message::{Body, Datagram, Header, Kind, MAJOR_VERSION, Malformed, NO_SEQUENCE, Update};
 use super::send::FirstItem;
 use super::state::{Effect, PEER_CLASSES, RateLimit};
 use super::{Event, Swim, Target};
@@ -67,7 +67,7 @@ impl Swim {
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
         let sender = Target { id: Some(from), address: via };
-        self.send(sender, Kind::VersionMismatch, versions, 0, FirstItem::Nothing);
+        self.send(sender, Kind::VersionMismatch, versions, NO_SEQUENCE, FirstItem::Nothing);
     }
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
@@ -128,7 +128,9 @@ impl Swim {
     fn apply_update(&mut self, update: &Update<'_>, from: NodeId, reply_to: Option<Target>) {
         match *update {
             Update::Alive { record, metadata } => {
-                self.apply_alive(&record, metadata, from == record.id, true)
+                let is_first_hand = from == record.id;
+                let should_gossip = true;
+                self.apply_alive(&record, metadata, is_first_hand, should_gossip);
             }
             Update::Suspect { id, epoch, by } => self.apply_suspect(id, epoch, by, reply_to),
             Update::Dead { id, epoch } => self.apply_dead(id, epoch, reply_to),
@@ -138,7 +140,7 @@ impl Swim {
 
     /// Processes the header of a datagram, which shows that its sender is alive.
     fn observe_sender(&mut self, header: &Header) {
-        if !header.source_epoch.is_plausible(false, None, self.wall) {
+        if !header.source_epoch.is_plausible_from_owner(self.wall) {
             self.stats.implausible += 1;
             return;
         }

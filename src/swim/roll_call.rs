@@ -20,7 +20,7 @@
 use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
 
 use super::Swim;
-use super::message::{Body, Kind};
+use super::message::{Body, Kind, NO_SEQUENCE};
 use super::send::FirstItem;
 use super::state::{Pass, RollCall, Silence};
 use super::table::MemberIndex;
@@ -73,7 +73,7 @@ impl RollCall {
     pub(super) fn rounds_with_more_silent_than(&self, count: usize) -> u32 {
         let mut first_rounds: Vec<u32> = self.silent.values().map(|silence| silence.first_round).collect();
         first_rounds.sort_unstable();
-        first_rounds.get(count).map_or(0, |first_rounds| self.round - first_rounds)
+        first_rounds.get(count).map_or(0, |first_round| self.round - first_round)
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -121,13 +121,16 @@ impl Swim {
         self.roll_call.round += 1;
         let lowest_id = NodeId::new(1).expect("not zero");
         let due_later = self.roll_call.by_due_round.split_off(&(self.roll_call.round + 1, lowest_id));
-        let mut due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
-        due_now.retain(|(_, id)| {
-            let was_pinged = self.follow_up(*id);
-            !was_pinged
-        });
-        // They are removed last, because a mass suspicion asks how long they have been silent.
+        let due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
+        let mut finished_members = Vec::new();
         for (_, id) in due_now {
+            let was_pinged = self.follow_up(id);
+            if !was_pinged {
+                finished_members.push(id);
+            }
+        }
+        // These members are removed last, because a mass suspicion depends on how long they have been silent.
+        for id in finished_members {
             self.roll_call.silent.remove(&id);
         }
         self.ping_batch();
@@ -178,7 +181,7 @@ impl Swim {
         let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
         self.roll_call.by_due_round.insert((silence.due_round, id));
-        self.send(self.target_at(index), Kind::HealPing, Body::Empty, 0, FirstItem::Nothing);
+        self.send(self.target_at(index), Kind::HealPing, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
     }
 
     /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.

@@ -12,7 +12,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
-use super::message::{Body, Header, Kind, Update, Writer};
+use super::message::{Body, Header, Kind, NO_SEQUENCE, Update, Writer};
 use super::state::Sender;
 use super::table::{MemberIndex, Table};
 use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_delay};
@@ -254,8 +254,9 @@ impl Swim {
                 return;
             }
             // The same member may be drawn twice. That is rare, and costs one datagram.
-            if let Some(to) = self.random_gossip_target(turn == 0) {
-                self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Nothing);
+            let may_be_dead = turn == 0;
+            if let Some(to) = self.random_gossip_target(may_be_dead) {
+                self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
             }
         }
     }

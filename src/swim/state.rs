@@ -64,6 +64,7 @@ pub(super) struct Probing {
     pub(super) next_probe_at: Instant,
     pub(super) current: Option<Probe>,
     pub(super) sequence: u32,
+    /// The local health score (Lifeguard's LHM). 0 is healthy.
     pub(super) awareness: u32,
     pub(super) round_trip: Option<RoundTrip>,
     pub(super) next_sender_slot: usize,
@@ -159,9 +160,9 @@ pub(super) struct Suspicion {
     pub(super) zone: u16,
     /// The suspect has been notified that its time is almost up.
     pub(super) is_notified: bool,
-    /// Earliest timeout after another member reported the suspect dead, or after another suspect answered.
+    /// Earliest timeout, in milliseconds since the start, after another member reported the suspect dead, or after another suspect answered.
     pub(super) grace_until_ms: Option<NonZeroU32>,
-    /// Earliest timeout due to a mass suspicion. Confirmations cannot shorten it.
+    /// Earliest timeout due to a mass suspicion, in milliseconds since the start. Confirmations cannot shorten it.
     pub(super) held_until: Option<NonZeroU32>,
 }
 
@@ -274,6 +275,7 @@ pub(super) struct Sender {
     /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
     pub(super) last_buffer: Option<Vec<u8>>,
     pub(super) spare_buffers: Vec<Vec<u8>>,
+    /// Reusable buffer for the members whose updates go into one datagram.
     pub(super) chosen: Vec<MemberIndex>,
 }
 
@@ -346,6 +348,7 @@ pub(super) struct Syncing {
     pub(super) failed: VecDeque<FailedSync>,
     /// An unknown member was mentioned.
     pub(super) is_incomplete: bool,
+    /// A datagram carried another membership hash, and the tables have not converged since.
     pub(super) has_disagreed: bool,
     pub(super) consecutive_matches: u32,
     /// Live members that another one considers dead, and that are to be notified.

@@ -74,7 +74,7 @@ impl Suspicion {
     }
 
     fn confirmations(&self) -> usize {
-        self.accusers.iter().filter(|accuser| **accuser != 0).count().saturating_sub(1)
+        self.accusers.iter().filter(|accuser| **accuser != NO_ACCUSER).count().saturating_sub(1)
     }
 
     fn deadline(&self) -> Instant {
@@ -116,7 +116,10 @@ pub(super) struct Accuser {
     pub(super) reported_left: bool,
 }
 
-/// Returns a Fibonacci hash of the ID that is never 0.
+/// A free slot among the hashes of the accusers.
+const NO_ACCUSER: u16 = 0;
+
+/// Returns a Fibonacci hash of the ID that is never [`NO_ACCUSER`].
 fn hash_of(accuser: NodeId) -> u16 {
     let mixed = accuser.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     u16::try_from(mixed).expect("the upper quarter fits").max(1)
@@ -196,7 +199,7 @@ impl Suspicions {
     pub(super) fn begin(&mut self, index: MemberIndex, accusation: Accusation, now: Instant) {
         self.end(index);
         let Accusation { by, cause, zone, timeout_range, held_until } = accusation;
-        let mut accusers = [0; ACCUSERS_MAX];
+        let mut accusers = [NO_ACCUSER; ACCUSERS_MAX];
         accusers[0] = hash_of(by);
         let suspicion = Suspicion {
             started_at: now,
@@ -247,7 +250,7 @@ impl Suspicions {
         if is_new {
             self.change(index, |suspicion| {
                 suspicion.latest_accuser = by;
-                let free_slot = suspicion.accusers.iter_mut().find(|accuser_hash| **accuser_hash == 0);
+                let free_slot = suspicion.accusers.iter_mut().find(|slot| **slot == NO_ACCUSER);
                 *free_slot.expect("each confirmation that counts has a slot") = accuser_hash;
             });
         }

@@ -34,7 +34,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
-use super::message::{Body, Header, Kind};
+use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::send::FirstItem;
 use super::state::{FailedSync, Notice, Purpose, Syncing};
 use super::table::{BUCKETS, MemberIndex};
@@ -272,8 +272,12 @@ impl Swim {
         }
         let (state, epoch) = self.state_and_epoch(index);
         let local_hash = self.table.record_hash(index);
-        let have_both_records = remote.word != 0 && local_hash != 0;
-        let is_disputed = remote.epoch == epoch && have_both_records && remote.word != local_hash;
+        let remote_hash = remote.word;
+        // A hash of 0 means that the record for the epoch has not arrived.
+        let has_local_record = local_hash != 0;
+        let has_remote_record = remote_hash != 0;
+        let do_records_differ = has_local_record && has_remote_record && remote_hash != local_hash;
+        let is_disputed = remote.epoch == epoch && do_records_differ;
         if is_disputed && state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
             self.accuse(remote.id, epoch);
@@ -283,7 +287,7 @@ impl Swim {
             self.apply_left(remote.id, remote.epoch, remote.id, None);
             return EntryDiff::NoAction;
         }
-        let is_record_missing = remote.epoch == epoch && local_hash == 0 && remote.word != 0;
+        let is_record_missing = remote.epoch == epoch && !has_local_record && has_remote_record;
         match (state.is_live(), remote.state.is_live()) {
             (true, true) if is_record_missing => EntryDiff::RemoteIsNewer,
             (true, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
@@ -352,7 +356,7 @@ impl Swim {
         }
         let Some(index) = self.table.find(id) else { return };
         let (state, known_epoch) = self.state_and_epoch(index);
-        let is_plausible = epoch.is_plausible(true, Some(known_epoch), self.wall);
+        let is_plausible = epoch.is_plausible_accusation(Some(known_epoch), self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
         } else if state.is_live() && epoch >= known_epoch && self.syncing.accused.len() < ACCUSED_MAX {
@@ -372,7 +376,7 @@ impl Swim {
             }
             let to = self.target_at(index);
             self.stats.accusations_passed_on += 1;
-            self.send(to, Kind::Gossip, Body::Empty, 0, FirstItem::Accusation(epoch));
+            self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Accusation(epoch));
             let deadline = self.now + self.period().saturating_mul(REFUTATION_PERIODS);
             self.syncing.notified.push_back(Notice { deadline, id, epoch });
             notified_count += 1;

@@ -116,14 +116,14 @@ impl Swim {
             }
             State::Dead | State::Left => self.emit(Event::Rejoined(record.id)),
         }
-        if old_record.address != record.address && old_record.address.port() != 0 {
+        // The record of a tombstone has port 0.
+        let had_address = old_record.address.port() != 0;
+        if had_address && old_record.address != record.address {
             self.emit(Event::AddressChanged(record.id));
         }
         let attributes = |record: &Record| (record.metadata_version, record.metadata_hash, record.zone);
         // A member that restarts within a suspicion would otherwise cause no event.
-        let has_restarted = old_record.boot != record.boot
-            && old_record.address.port() != 0
-            && matches!(old_state, State::Alive | State::Suspect);
+        let has_restarted = old_record.boot != record.boot && had_address && old_state.is_live();
         if attributes(&old_record) != attributes(record) || has_restarted {
             self.emit(Event::Updated(record.id));
         }
@@ -154,10 +154,9 @@ impl Swim {
             return;
         }
         let known_index = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
-        match (
-            check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index))),
-            known_index,
-        ) {
+        let verdict =
+            check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
+        match (verdict, known_index) {
             (Verdict::Accept, Some(index)) => self.suspect(index, epoch, by, Cause::Silence),
             (Verdict::Confirm, Some(index)) => {
                 if self.suspicions.confirm(index, by) {
@@ -209,10 +208,8 @@ impl Swim {
             return;
         }
         let known_index = self.table.find(id);
-        match (
-            check_claim(Claim::Dead, epoch, known_index.map(|index| self.state_and_epoch(index))),
-            known_index,
-        ) {
+        let verdict = check_claim(Claim::Dead, epoch, known_index.map(|index| self.state_and_epoch(index)));
+        match (verdict, known_index) {
             (Verdict::Accept, Some(index)) => {
                 let is_delayed = self.delay_dead_claim(index, epoch);
                 if !is_delayed {
@@ -258,9 +255,8 @@ impl Swim {
             self.apply_indirect_left(known_index, epoch, from);
             return;
         }
-        if check_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)))
-            != Verdict::Accept
-        {
+        let verdict = check_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)));
+        if verdict != Verdict::Accept {
             return;
         }
         match known_index {
@@ -302,7 +298,7 @@ impl Swim {
             return false;
         }
         let known_epoch = self.table.find(id).map(|index| self.table.entry(index).epoch);
-        let is_plausible = epoch.is_plausible(true, known_epoch, self.wall);
+        let is_plausible = epoch.is_plausible_accusation(known_epoch, self.wall);
         if !is_plausible {
             self.stats.implausible += 1;
         }
@@ -344,7 +340,8 @@ impl Swim {
         let record = Record { id, epoch, address, boot: 0, zone: 0, metadata_version: 0, metadata_hash: 0 };
         let now_seconds = self.now_seconds();
         let index = self.table.insert(&record, state, now_seconds, &mut self.rngs.order);
-        self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, false);
+        let is_reachable = false;
+        self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, is_reachable);
         self.broadcasts.put(&self.table, index);
         self.limit_tombstones();
     }

@@ -408,20 +408,23 @@ impl TestCluster {
 
     /// Returns a leader that has committed an entry in its term, and that all connected members follow.
     fn agreed_leader(&self) -> Option<u64> {
-        let (leader, _) = self.connected_processes().find(|(id, process)| {
-            let leadership = *process.watched.leadership.borrow();
-            let Some(members) = process.watched.members.borrow().clone() else { return false };
-            let is_member = |other: NodeId, process: &Process| {
-                members.contains(other) && process.watched.members.borrow().is_some()
-            };
-            let connected = Vec::from_iter(
-                self.connected_processes().filter(|(other, process)| is_member(*other, process)),
-            );
-            leadership.fencing_token().is_some()
-                && members.is_quorum(&connected.iter().map(|(other, _)| *other).collect())
-                && connected.iter().all(|(_, other)| other.watched.leadership.borrow().leader == Some(*id))
-        })?;
+        let (leader, _) =
+            self.connected_processes().find(|(id, process)| self.is_agreed_leader(*id, process))?;
         Some(leader.value())
+    }
+
+    fn is_agreed_leader(&self, id: NodeId, process: &Process) -> bool {
+        let leadership = *process.watched.leadership.borrow();
+        let Some(members) = process.watched.members.borrow().clone() else { return false };
+        let connected_members =
+            Vec::from_iter(self.connected_processes().filter(|(peer_id, peer)| {
+                members.contains(*peer_id) && peer.watched.members.borrow().is_some()
+            }));
+        let connected_ids = connected_members.iter().map(|(peer_id, _)| *peer_id).collect();
+        let has_committed_in_term = leadership.fencing_token().is_some();
+        has_committed_in_term
+            && members.is_quorum(&connected_ids)
+            && connected_members.iter().all(|(_, peer)| peer.watched.leadership.borrow().leader == Some(id))
     }
 
     /// Returns the nodes that run and are not isolated.
@@ -440,6 +443,7 @@ impl TestCluster {
 
     #[track_caller]
     fn assert_exists(&self, id: u64) {
+        // This panics for an unknown node.
         self.settings.port(id);
     }
 }

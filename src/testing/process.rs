@@ -54,7 +54,8 @@ impl Process {
         });
         let observer = cluster_settings.replicas.observer(builder.config.id);
         let partition_host_id = builder.config.partitioning.is_some().then_some(builder.config.id);
-        // The nodes take turns, in case a request for votes arrives before the bootstrap. A recording could not replay this.
+        // The first elections are staggered (50 ms, 200 ms, …), in case a request for votes arrives before the bootstrap. A
+        // recording could not replay this.
         let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
         let settings = NodeSettings {
             open_socket,

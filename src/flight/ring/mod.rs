@@ -194,7 +194,7 @@ impl Ring {
             // A snapshot that the node built itself shares its memory with the recorded state.
             let is_built_locally =
                 self.shared_snapshots.iter().any(|state| shares_memory(state, &snapshot.state));
-            // So does a large one that it has joined. Earlier images would keep all its parts.
+            // So does a large snapshot that it has assembled from chunks, all of which earlier images would keep.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
             let is_from_leader = !is_built_locally || has_received_chunk;
             if is_from_leader && self.payloads == Payloads::Hashed {
@@ -232,8 +232,10 @@ impl Ring {
             }
         }
         let capacity_left = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
-        self.discarded_halves
-            .extend(self.older.take_if(|older| older.released_bytes > 0 && older.bytes() > capacity_left));
+        let is_overfull = |older: &mut Half| older.released_bytes > 0 && older.bytes() > capacity_left;
+        if let Some(older) = self.older.take_if(is_overfull) {
+            self.discarded_halves.push(older);
+        }
     }
 
     /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.

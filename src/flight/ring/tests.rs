@@ -22,10 +22,10 @@ fn steps_span_blocks_in_order_and_blocks_are_reused() {
     };
     let older = written(Blocks::default());
     let newer = written(Blocks::default().cleared());
-    let free = written(Blocks::default()).cleared().free;
+    let free = written(Blocks::default()).cleared().spare;
     assert!(!free.is_empty() && free.iter().all(|block| block.capacity() <= BLOCK_BYTES * 2));
     let blocks = older.into_blocks().chain(newer.into_blocks());
-    let steps = Steps { blocks, block: Vec::new(), read: 0, built_snapshots: Vec::new().into_iter() };
+    let steps = Steps { blocks, block: Vec::new(), offset: 0, built_snapshots: Vec::new().into_iter() };
     let expected = (0..40).chain(0..40).map(|place| Step::Input(Instant::ORIGIN, step(place)));
     assert!(steps.eq(expected));
 }

@@ -35,6 +35,9 @@ pub const METADATA_INLINE_MAX: usize = 64;
 /// Maximum number of updates in a datagram.
 pub(super) const UPDATES_MAX: usize = 128;
 
+/// Sequence number of a datagram whose response, if any, is not matched with it.
+pub(super) const NO_SEQUENCE: u32 = 0;
+
 const MAGIC: [u8; 2] = *b"Rv";
 const HEADER_BYTES: usize = 50;
 /// Offset of the kind in a datagram.
@@ -487,6 +490,7 @@ impl Writer {
             return false;
         }
         let start = self.bytes.len();
+        // The kind and the length are filled in below.
         self.bytes.extend_from_slice(&[0, 0]);
         let kind = self.update(update);
         let length = self.bytes.len() - start - 2;
@@ -511,6 +515,7 @@ impl Writer {
         false
     }
 
+    /// Writes the payload of an update, and returns its kind.
     fn update(&mut self, update: &Update<'_>) -> u8 {
         match *update {
             Update::Alive { record, metadata } => {
