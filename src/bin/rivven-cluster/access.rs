@@ -12,12 +12,12 @@ use rivven_cluster::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, Environment, PartitionManager, PartitionSettings,
 };
 
-use crate::file::files_of;
+use crate::file::credential_files;
 use crate::output::Failure;
 use crate::waiting::watch_quorum;
 
 /// Default of `--timeout`.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options that select the cluster and the certificate.
 #[derive(Clone, clap::Args)]
@@ -58,9 +58,9 @@ impl Cluster {
         if let Some(lineage) = self.lineage {
             client.expect_lineage(lineage);
         }
-        if let Some(file) = &self.node {
+        if let Some(node_file) = &self.node {
             // Tells the client what the node's files know about its cluster.
-            file.direct(&client);
+            node_file.direct(&client);
         }
         Ok(client)
     }
@@ -86,19 +86,20 @@ impl Access {
         if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
             return self.cluster_from_client_file(operator_client_file);
         }
-        let node = crate::file::read(&self.config)?;
-        let tls = &node.runnable.tls;
-        let files = self.operator.as_ref().map_or_else(|| tls.files(), |key_stem| files_of(key_stem, tls));
+        let node_file = crate::file::read(&self.config)?;
+        let tls = &node_file.runnable.tls;
+        let files =
+            self.operator.as_ref().map_or_else(|| tls.files(), |key_stem| credential_files(key_stem, tls));
         let credentials = match self.operator {
-            Some(_) => node.settings.credentials(&self.config, &files)?,
-            None => node.credentials()?,
+            Some(_) => node_file.settings.credentials(&self.config, &files)?,
+            None => node_file.credentials()?,
         };
         Ok(Cluster {
-            addresses: node.addresses(),
+            addresses: node_file.addresses(),
             credentials,
             files,
-            lineage: node.lineage(),
-            node: Some(node),
+            lineage: node_file.lineage(),
+            node: Some(node_file),
         })
     }
 
@@ -124,13 +125,13 @@ impl Access {
 
     /// Opens a client that discovers the leader. If no quorum answers it soon, that is reported on standard error.
     pub fn client(&self) -> Result<Client, Failure> {
-        self.client_with(TIMEOUT)
+        self.client_with_default_timeout(DEFAULT_TIMEOUT)
     }
 
     /// Like [`Access::client`], for a command that has another default for `--timeout`.
-    pub fn client_with(&self, default: Duration) -> Result<Client, Failure> {
+    pub fn client_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
-        let timeout = self.timeout.unwrap_or(default);
+        let timeout = self.timeout.unwrap_or(default_timeout);
         if timeout.is_zero() {
             return Err(Failure(
                 "--timeout 0 leaves the cluster no time to answer: use a time such as `5s`".to_owned(),
@@ -141,12 +142,12 @@ impl Access {
         let Cluster { credentials, files, node, .. } = cluster;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
-        let Some(file) = node else { return Ok(client) };
+        let Some(node_file) = node else { return Ok(client) };
         let background_client = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.
             if let Ok(members) = background_client.members_of_any_node().await {
-                let _ = file.remember_members(&members);
+                let _ = node_file.remember_members(&members);
             }
         });
         Ok(client)
@@ -155,25 +156,25 @@ impl Access {
     /// Opens a client, and fetches the metadata.
     pub async fn partitions(&self) -> Result<(Client, PartitionManager), Failure> {
         let settings = match self.cluster()?.node {
-            Some(node) => self.partition_settings(node)?,
+            Some(node_file) => self.partition_settings(node_file)?,
             None => PartitionSettings::default(),
         };
         let client = self.client()?;
-        let partitions = PartitionManager::open(client.clone(), settings).await?;
-        Ok((client, partitions))
+        let manager = PartitionManager::open(client.clone(), settings).await?;
+        Ok((client, manager))
     }
 
-    fn partition_settings(&self, node: NodeFile) -> Result<PartitionSettings, Failure> {
-        let section = node.settings.partitioning.ok_or_else(|| {
+    fn partition_settings(&self, node_file: NodeFile) -> Result<PartitionSettings, Failure> {
+        let partitioning = node_file.settings.partitioning.ok_or_else(|| {
             Failure(format!(
                 "{}: cluster.partitioning: missing; add this section to the file, because the node hosts no partitions without it",
                 self.config.display()
             ))
         })?;
         Ok(PartitionSettings {
-            virtual_nodes: section.virtual_nodes,
-            replication_factor: section.replication_factor,
-            min_in_sync: section.min_in_sync,
+            virtual_nodes: partitioning.virtual_nodes,
+            replication_factor: partitioning.replication_factor,
+            min_in_sync: partitioning.min_in_sync,
         })
     }
 }

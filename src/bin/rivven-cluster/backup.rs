@@ -59,36 +59,36 @@ pub struct Options {
 }
 
 pub async fn backup(options: &Options) -> Result<(), Failure> {
-    let out = if options.out == Path::new("-") { None } else { Some(options.out.as_path()) };
-    if out.is_none() && io::stdout().is_terminal() {
+    let out_path = if options.out == Path::new("-") { None } else { Some(options.out.as_path()) };
+    if out_path.is_none() && io::stdout().is_terminal() {
         return Err(Failure(
             "standard output is a terminal: redirect it, and run `kubectl exec` without -t".to_owned(),
         ));
     }
-    let (source, report) = options.save(out).await?;
+    let (source, report) = options.save(out_path).await?;
     for gap in &report.gaps {
         eprintln!("MISSING: {gap}");
     }
     for topic in &report.deleted_topics {
         eprintln!("topic {topic:?} was deleted during the backup, and is not in it");
     }
-    let Contents { owner, last, partitions, record_bytes } = &report.contents;
+    let Contents { owner, last: last_index, partitions, record_bytes } = &report.contents;
     let node = owner.node;
     let cluster = &owner.cluster;
     let summary = match source {
         Source::Cluster => format!(
-            "saved cluster {cluster} from node {node}, up to index {last}; {} with {record_bytes} bytes of records",
+            "saved cluster {cluster} from node {node}, up to index {last_index}; {} with {record_bytes} bytes of records",
             counted(partitions, "partition")
         ),
         Source::StoppedNode => {
             warn_of_missing_writes(&report);
             format!(
-                "saved node {node} of cluster {cluster}, up to index {last}; {} with {record_bytes} bytes of records",
+                "saved node {node} of cluster {cluster}, up to index {last_index}; {} with {record_bytes} bytes of records",
                 counted(partitions, "replica")
             )
         }
     };
-    if out.is_some() {
+    if out_path.is_some() {
         println!("{summary}")
     } else {
         eprintln!("{summary}")
@@ -98,10 +98,10 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
 
 fn warn_of_missing_writes(report: &Report) {
     let node = report.contents.owner.node;
-    let last = report.contents.last;
+    let last_index = report.contents.last;
     eprintln!(
         "warning: this backup has only the data of the stopped node {node}. It lacks any command that the cluster has acknowledged \
-         after index {last}, and any record that the node's replicas have not received"
+         after index {last_index}, and any record that the node's replicas have not received"
     );
     if !report.partitions_elsewhere.is_empty() {
         let partitions = list_partitions(&report.partitions_elsewhere);
@@ -135,31 +135,31 @@ impl From<OnlineFailure> for Failure {
 }
 
 impl Options {
-    async fn save(&self, out: Option<&Path>) -> Result<(Source, Report), Failure> {
+    async fn save(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
         let Some(config) = self.data_dir.config() else {
-            return Ok((Source::StoppedNode, self.back_up_stopped_node(out)?));
+            return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
         };
         if let Some(node) = self.stopped_node(config)? {
-            match self.back_up_other_members(&node, out).await {
+            match self.back_up_other_members(&node, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
                 // A stream cannot be begun again, and with an operator certificate a partial backup is not wanted.
                 Err(OnlineFailure::Incomplete(failure))
-                    if out.is_none() || !self.uses_node_certificate(config) =>
+                    if out_path.is_none() || !self.uses_node_certificate(config) =>
                 {
-                    return Err(Failure(format!("{failure}\n{}", advice(&node)?)));
+                    return Err(Failure(format!("{failure}\n{}", stopped_node_advice(&node)?)));
                 }
                 Err(OnlineFailure::Unavailable(reason) | OnlineFailure::Incomplete(reason))
                     if is_stopped(&node) =>
                 {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
-                    return Ok((Source::StoppedNode, self.back_up_stopped_node(out)?));
+                    return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
                 }
                 // The node has started meanwhile.
                 Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
-        Ok((Source::Cluster, self.back_up_cluster(&self.client(&self.addresses)?, out).await?))
+        Ok((Source::Cluster, self.back_up_cluster(&self.client(&self.addresses)?, out_path).await?))
     }
 
     /// Returns the node whose data directory may be saved if the cluster is unavailable.
@@ -175,15 +175,15 @@ impl Options {
     async fn back_up_other_members(
         &self,
         node: &NodeFile,
-        out: Option<&Path>,
+        out_path: Option<&Path>,
     ) -> Result<Report, OnlineFailure> {
         let unavailable = |reason: String| OnlineFailure::Unavailable(Failure(reason));
-        let mut others = node.addresses();
-        others.retain(|address| *address != node.runnable.advertise_address);
-        if others.is_empty() {
+        let mut other_addresses = node.addresses();
+        other_addresses.retain(|address| *address != node.runnable.advertise_address);
+        if other_addresses.is_empty() {
             return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
         }
-        let client = self.client(&others).map_err(OnlineFailure::Unavailable)?;
+        let client = self.client(&other_addresses).map_err(OnlineFailure::Unavailable)?;
         let time_limit = QUORUM_TIMEOUT.min(self.timeout);
         // This read is linearizable, so only a leader with a quorum answers it.
         let reason = match timeout(time_limit, client.metadata()).await {
@@ -193,7 +193,7 @@ impl Options {
             {
                 "only the stopped node has all records of some partitions".to_owned()
             }
-            Ok(Ok(_)) => return self.back_up_cluster(&client, out).await,
+            Ok(Ok(_)) => return self.back_up_cluster(&client, out_path).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no quorum answers within {} s", time_limit.as_secs_f64()),
         };
@@ -201,10 +201,14 @@ impl Options {
         Err(unavailable(reason))
     }
 
-    async fn back_up_cluster(&self, client: &Client, out: Option<&Path>) -> Result<Report, OnlineFailure> {
+    async fn back_up_cluster(
+        &self,
+        client: &Client,
+        out_path: Option<&Path>,
+    ) -> Result<Report, OnlineFailure> {
         let mut stream = TrackedStdout { out: tokio::io::stdout(), has_begun: false };
         tokio::spawn(announce_leaderless(client.clone()));
-        let report = match out {
+        let report = match out_path {
             Some(path) => client.back_up_to_file(path, self.on_gap()).await,
             None => client.back_up(&mut stream, self.on_gap()).await,
         };
@@ -217,7 +221,7 @@ impl Options {
             Err(OnlineBackupError::Backup(gap @ BackupError::Gap(_))) => {
                 Err(OnlineFailure::Incomplete(gap.into()))
             }
-            Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Failed(self.explain(error))),
+            Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Failed(self.to_failure(error))),
             Err(error) => Err(OnlineFailure::Failed(error.into())),
         }
     }
@@ -233,8 +237,8 @@ impl Options {
             && !file::operator(config).with_added_extension("pem").exists()
     }
 
-    /// Opens a client for the `members`, or for those of the configuration file if there are none.
-    fn client(&self, members: &[PeerName]) -> Result<Client, Failure> {
+    /// Opens a client for the `addresses_override`, or for those of the configuration file if there are none.
+    fn client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
         let config = self.data_dir.config().unwrap_or(Path::new(file::default()));
         let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config));
         let client_file = match self.operator.as_deref() {
@@ -246,7 +250,7 @@ impl Options {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let client = self.open(
                 CredentialFiles::single(path),
-                if members.is_empty() { addresses } else { members.to_vec() },
+                if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() },
             )?;
             if let Some(lineage) = lineage {
                 client.expect_lineage(lineage);
@@ -262,15 +266,17 @@ impl Options {
                 certificate.display()
             )));
         }
-        if !members.is_empty() && !config.exists() {
+        if !addresses_override.is_empty() && !config.exists() {
             let files = CredentialFiles { authority: key_stem.with_file_name("ca.pem"), certificate, key };
-            return self.open(files, members.to_vec());
+            return self.open(files, addresses_override.to_vec());
         }
         let node = file::read(config)?;
         let tls = &node.runnable.tls;
-        let files = if uses_node_certificate { tls.files() } else { file::files_of(&key_stem, tls) };
-        let client =
-            self.open(files, if members.is_empty() { node.addresses() } else { members.to_vec() })?;
+        let files = if uses_node_certificate { tls.files() } else { file::credential_files(&key_stem, tls) };
+        let client = self.open(
+            files,
+            if addresses_override.is_empty() { node.addresses() } else { addresses_override.to_vec() },
+        )?;
         node.direct(&client);
         Ok(client)
     }
@@ -284,11 +290,11 @@ impl Options {
         Ok(client)
     }
 
-    fn back_up_stopped_node(&self, out: Option<&Path>) -> Result<Report, Failure> {
+    fn back_up_stopped_node(&self, out_path: Option<&Path>) -> Result<Report, Failure> {
         let on_gap = self.on_gap();
         let (path, owner) = self.data_dir.find()?;
         let mut storage = open(&path, &owner)?;
-        let written = match out {
+        let backup_result = match out_path {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
                 let report = back_up_with(&mut storage, None, &owner, on_gap, &mut file)?;
                 file.finish()?;
@@ -296,10 +302,10 @@ impl Options {
             }),
             None => back_up_with(&mut storage, None, &owner, on_gap, &mut BufWriter::new(io::stdout())),
         };
-        written.map_err(|error| self.explain(error))
+        backup_result.map_err(|error| self.to_failure(error))
     }
 
-    fn explain(&self, error: BackupError) -> Failure {
+    fn to_failure(&self, error: BackupError) -> Failure {
         let is_io_error = matches!(error, BackupError::Io(_));
         if is_io_error { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
     }
@@ -309,15 +315,15 @@ impl Options {
 async fn announce_leaderless(client: Client) {
     sleep(NOTICE_AFTER).await;
     let Ok((_, metadata)) = client.metadata().await else { return };
-    let name = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
-    let partitions: Vec<(String, u32)> = metadata.leaderless().filter_map(name).collect();
+    let topic_and_number = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
+    let partitions: Vec<(String, u32)> = metadata.leaderless().filter_map(topic_and_number).collect();
     if !partitions.is_empty() {
         eprintln!("waiting for a leader of {}", list_partitions(&partitions));
     }
 }
 
 /// Says how to save records that only a stopped node has.
-fn advice(node: &NodeFile) -> Result<String, Failure> {
+fn stopped_node_advice(node: &NodeFile) -> Result<String, Failure> {
     let credentials = node.settings.credentials(&node.path, &node.runnable.tls.files())?;
     let id = node.settings.node_id;
     let cluster = &credentials.identity().cluster;

@@ -56,12 +56,12 @@ pub fn make(options: &Options) -> Result<(), Failure> {
         Authority::protect(directory)?;
         println!("using the CA in {}", directory.display());
         authority
-    } else if let Some(existing) =
-        ["ca.pem", "ca.key"].map(|name| directory.join(name)).iter().find(|it| it.exists())
+    } else if let Some(existing_file) =
+        ["ca.pem", "ca.key"].map(|name| directory.join(name)).iter().find(|path| path.exists())
     {
         return Err(Failure(format!(
             "{} would be overwritten by a new CA; put both ca.pem and ca.key there, or use another directory",
-            existing.display()
+            existing_file.display()
         )));
     } else {
         let authority = Authority::generate(options.cluster.as_str())?;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::output::Failure;
 use crate::plural::counted;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Time after which the answer can only have come from another name server than the first.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
@@ -59,20 +59,21 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     for warning in file.warnings() {
         eprintln!("warning: {warning}");
     }
-    let mut problems = 0;
-    let names = announced("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
-    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(names) {
+    let mut problem_count = 0;
+    let name_findings =
+        with_wait_notice("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
+    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(name_findings) {
         match result {
             Ok(description) => eprintln!("{subject}: {description}"),
             Err(problem) => {
-                problems += 1;
+                problem_count += 1;
                 eprintln!("PROBLEM    {subject}: {problem}");
             }
         }
     }
-    match problems {
+    match problem_count {
         0 => Ok(()),
-        problems => Err(Failure(format!("found {}; see above", counted(problems, "problem")))),
+        problem_count => Err(Failure(format!("found {}; see above", counted(problem_count, "problem")))),
     }
 }
 
@@ -80,8 +81,8 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 pub async fn warn(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
-    let names = timeout(SLOW_LOOKUP, check_names(&file, Duration::MAX)).await.unwrap_or_default();
-    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(names) {
+    let name_findings = timeout(SLOW_LOOKUP, check_names(&file, Duration::MAX)).await.unwrap_or_default();
+    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(name_findings) {
         if let Err(problem) = result {
             eprintln!("warning: {subject}: {problem}");
         }
@@ -90,41 +91,45 @@ pub async fn warn(path: &Path) {
 
 fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
     let NodeFile { settings, runnable, authority, .. } = file;
-    let certificate = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
+    let certificate_result = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
         credentials.verify().map_err(|error| error.to_string())?;
         let bootstraps = false;
         let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), bootstraps);
         launch.check().map_err(|error| error.to_string())?;
         Ok(credentials.identity().to_string())
     });
-    let mut findings = vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate)];
+    let mut findings =
+        vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate_result)];
     let credentials = credentials.ok();
     // Only the certificate tells to which cluster the data must belong.
-    let data = credentials.as_ref().map(|credentials| file.data_state(&credentials.identity().cluster));
-    let port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
+    let data_state = credentials.as_ref().map(|credentials| file.data_state(&credentials.identity().cluster));
+    let check_port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
         Ok(()) => Ok("available on this host".to_owned()),
-        Err(error) if error.kind() == ErrorKind::AddrInUse && data == Some(DataState::InUse) => {
+        Err(error) if error.kind() == ErrorKind::AddrInUse && data_state == Some(DataState::InUse) => {
             Ok("the node uses it".to_owned())
         }
         Err(error) => Err(format!("cannot listen on this address: {error}")),
     };
-    let udp = |address| Environment::system(address).map(drop);
+    let bind_udp = |address| Environment::system(address).map(drop);
     findings.push(Finding::new(
         format!("bind_address {}", settings.bind_address),
-        port(settings.bind_address, udp),
+        check_port(settings.bind_address, bind_udp),
     ));
     if let Some(gossip) = &settings.gossip {
         let address = SocketAddr::new(settings.bind_address.ip(), gossip.bind_port);
-        findings.push(Finding::new(format!("gossip.bind_port {}", gossip.bind_port), port(address, udp)));
+        findings.push(Finding::new(
+            format!("gossip.bind_port {}", gossip.bind_port),
+            check_port(address, bind_udp),
+        ));
     }
     if let Some(address) = settings.metrics_address {
         findings.push(Finding::new(
             format!("metrics_address {address}"),
-            port(address, |address| TcpListener::bind(without_missing_ipv6(address)).map(drop)),
+            check_port(address, |address| TcpListener::bind(without_missing_ipv6(address)).map(drop)),
         ));
     }
-    let data_dir_result = match data {
-        Some(data) => check_data(file, &data),
+    let data_dir_result = match data_state {
+        Some(data_state) => check_data(file, &data_state),
         None => check_writable(&runnable.data_dir).map(|()| "this user can write to it".to_owned()),
     };
     findings.push(Finding::new(format!("data_dir {}", runnable.data_dir.display()), data_dir_result));
@@ -138,10 +143,12 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
 }
 
 /// Checks that the node would trust a certificate that the CA in this directory signs.
-fn check_authority(directory: &Path, own: &Credentials) -> Result<(), String> {
-    let issued = Authority::read(directory).and_then(|authority| authority.issue(own.identity().clone()));
-    let trusted = issued.and_then(|issued| issued.trusted_by(own));
-    trusted.map(drop).map_err(|error| error.to_string())
+fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(), String> {
+    let issued_credentials =
+        Authority::read(directory).and_then(|authority| authority.issue(node_credentials.identity().clone()));
+    let trust_result =
+        issued_credentials.and_then(|issued_credentials| issued_credentials.trusted_by(node_credentials));
+    trust_result.map(drop).map_err(|error| error.to_string())
 }
 
 /// Replaces `[::]`, which a node also accepts on a host without IPv6.
@@ -152,17 +159,17 @@ fn without_missing_ipv6(address: SocketAddr) -> SocketAddr {
 
 /// Checks that this host has the IP address of `address`.
 pub fn is_local(address: SocketAddr) -> Result<(), String> {
-    let bound = UdpSocket::bind((without_missing_ipv6(address).ip(), 0));
-    bound.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
+    let bind_result = UdpSocket::bind((without_missing_ipv6(address).ip(), 0));
+    bind_result.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
 }
 
-fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
+fn check_data(file: &NodeFile, data_state: &DataState) -> Result<String, String> {
     let path = &file.runnable.data_dir;
     let node = file.settings.node_id;
     if file.has_lost_its_data() {
         return Err(NodeFileError::DataLost(path.clone()).to_string());
     }
-    let found = match data {
+    let description = match data_state {
         DataState::InUse => return Ok("it is in use by a running node".to_owned()),
         DataState::Unusable(reason) => return Err(reason.clone()),
         DataState::Removed => return Err(StartError::Removed.to_string()),
@@ -178,14 +185,14 @@ fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
         DataState::Member => format!("it contains the data of node {node}"),
         _ => "it is readable".to_owned(),
     };
-    check_writable(path).map(|()| found)
+    check_writable(path).map(|()| description)
 }
 
 /// Checks that this user can create the directory, or write to it and to its files.
 fn check_writable(path: &Path) -> Result<(), String> {
     let exists = |path: &&Path| path.symlink_metadata().is_ok();
-    let nearest = path.ancestors().find(exists).unwrap_or(Path::new("."));
-    let mut paths = vec![nearest.to_owned()];
+    let nearest_existing = path.ancestors().find(exists).unwrap_or(Path::new("."));
+    let mut paths = vec![nearest_existing.to_owned()];
     if let Ok(entries) = std::fs::read_dir(path) {
         for entry in entries.flatten() {
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
@@ -203,13 +210,13 @@ fn check_writable(path: &Path) -> Result<(), String> {
 }
 
 async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
-    let NodeFile { settings, runnable: own, .. } = file;
+    let NodeFile { settings, runnable, .. } = file;
     let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));
-    let advertised = format!("advertise_address {}", own.advertise_address);
+    let advertised_subject = format!("advertise_address {}", runnable.advertise_address);
     let mut names = Vec::new();
     if let Ok(own_address) = file.own_address() {
-        names.push((advertised.clone(), own_address));
+        names.push((advertised_subject.clone(), own_address));
     }
     names.extend(peers);
     let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
@@ -220,44 +227,48 @@ async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     }
     let problem = if let Err(error) = file.own_address() {
         error.to_string()
-    } else if let Err(problem) = check_address(&own.advertise_address) {
+    } else if let Err(problem) = check_address(&runnable.advertise_address) {
         problem
-    } else if own.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
+    } else if runnable.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
         "other hosts cannot reach this node at a loopback address: use a name or an address of this host"
             .to_owned()
     } else if settings.bind_address.ip().is_loopback()
-        && !own.advertise_address.has_name()
-        && !own.advertise_address.is_local()
+        && !runnable.advertise_address.has_name()
+        && !runnable.advertise_address.is_local()
     {
         "the node listens only on a loopback address: change bind_address".to_owned()
     } else {
         return findings;
     };
-    findings.push(Finding::new(advertised, Err(problem)));
+    findings.push(Finding::new(advertised_subject, Err(problem)));
     findings
 }
 
 /// Resolves a name, and checks that it has an address of a family on which the node listens.
-async fn resolve(name: PeerName, bind: SocketAddr, time_limit: Duration) -> Result<String, String> {
-    let began = Instant::now();
-    let found = timeout(time_limit, SystemResolver.resolve(&name)).await;
-    let found = found.map_err(|_| format!("no name server answers within {} s", time_limit.as_secs_f64()))?;
-    let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
-    let fits =
-        |address: &SocketAddr| bind.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind.is_ipv4();
-    if !found.iter().any(fits)
-        && let Some(first) = found.first()
+async fn resolve(name: PeerName, bind_address: SocketAddr, time_limit: Duration) -> Result<String, String> {
+    let began_at = Instant::now();
+    let addresses = timeout(time_limit, SystemResolver.resolve(&name)).await;
+    let addresses =
+        addresses.map_err(|_| format!("no name server answers within {} s", time_limit.as_secs_f64()))?;
+    let addresses = addresses.map_err(|error| format!("DNS lookup failed: {error}"))?;
+    let has_usable_family = |address: &SocketAddr| {
+        bind_address.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind_address.is_ipv4()
+    };
+    if !addresses.iter().any(has_usable_family)
+        && let Some(first) = addresses.first()
     {
-        let advice = format!("use bind_address \"[::]:{}\" for both", bind.port());
-        return Err(format!("{first} and bind_address {bind} are of different IP versions: {advice}"));
+        let advice = format!("use bind_address \"[::]:{}\" for both", bind_address.port());
+        return Err(format!(
+            "{first} and bind_address {bind_address} are of different IP versions: {advice}"
+        ));
     }
-    if found.is_empty() {
+    if addresses.is_empty() {
         return Err("DNS returned no address".to_owned());
     }
-    let took = began.elapsed();
-    let mut text = found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    if took > SLOW_LOOKUP {
-        text += &format!(" (after {} s: is the first name server down?)", took.as_secs());
+    let lookup_time = began_at.elapsed();
+    let mut text = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if lookup_time > SLOW_LOOKUP {
+        text += &format!(" (after {} s: is the first name server down?)", lookup_time.as_secs());
     }
     Ok(text)
 }

@@ -27,9 +27,9 @@ pub fn time_of_day(timestamp: &str) -> &str {
 
 /// Rounds a number of seconds to a unit of which it has at least two.
 pub fn rounded_duration(seconds: u64) -> String {
-    for (length, unit) in [(86_400, "day"), (3600, "hour"), (60, "minute")] {
-        if seconds >= 2 * length {
-            return counted(seconds.saturating_add(length / 2) / length, unit);
+    for (unit_seconds, unit) in [(86_400, "day"), (3600, "hour"), (60, "minute")] {
+        if seconds >= 2 * unit_seconds {
+            return counted(seconds.saturating_add(unit_seconds / 2) / unit_seconds, unit);
         }
     }
     counted(seconds, "second")

@@ -23,9 +23,9 @@ use tokio::time::{Instant, timeout};
 use crate::output::Failure;
 
 /// The name of the cluster.
-pub const CLUSTER: &str = "demo";
+pub const CLUSTER_NAME: &str = "demo";
 /// The ids of the nodes.
-const NODES: [u64; 3] = [1, 2, 3];
+const NODE_IDS: [u64; 3] = [1, 2, 3];
 /// Time limit for the first election, even under a profiler.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -44,7 +44,7 @@ pub struct Cluster {
     wrapper: Vec<OsString>,
     directory: tempfile::TempDir,
     authority: Authority,
-    names: SortedMap<u64, PeerName>,
+    peer_addresses: SortedMap<u64, PeerName>,
     /// Address of the leader, after [`Cluster::wait_for_leader`].
     leader: Option<PeerName>,
     processes: SortedMap<u64, Child>,
@@ -53,18 +53,18 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes, with their data in a new directory in `parent`. Appends `extra_config` to the configuration of each.
-    pub async fn start(parent: &Path, extra_config: &str) -> Result<Cluster, Failure> {
-        Cluster::start_program(&std::env::current_exe()?, parent, extra_config).await
+    /// Starts the nodes, with their data in a new directory in `parent_dir`. Appends `extra_config` to the configuration of each.
+    pub async fn start(parent_dir: &Path, extra_config: &str) -> Result<Cluster, Failure> {
+        Cluster::start_program(&std::env::current_exe()?, parent_dir, extra_config).await
     }
 
     /// Starts nodes of any build, like [`Cluster::start`]. `program` is the path of its executable.
     pub async fn start_program(
         program: &Path,
-        parent: &Path,
+        parent_dir: &Path,
         extra_config: &str,
     ) -> Result<Cluster, Failure> {
-        Cluster::start_under(Vec::new(), program, parent, &|_| extra_config.to_owned()).await
+        Cluster::start_under(Vec::new(), program, parent_dir, &|_| extra_config.to_owned()).await
     }
 
     /// Starts nodes like [`Cluster::start_program`], through a command that runs them in its own process.
@@ -73,14 +73,14 @@ impl Cluster {
     pub async fn start_under(
         wrapper: Vec<OsString>,
         program: &Path,
-        parent: &Path,
+        parent_dir: &Path,
         extra_config: &dyn Fn(&PeerName) -> String,
     ) -> Result<Cluster, Failure> {
-        let directory = tempfile::Builder::new().prefix("rivven-").tempdir_in(parent)?;
-        let authority = Authority::generate(CLUSTER)?;
+        let directory = tempfile::Builder::new().prefix("rivven-").tempdir_in(parent_dir)?;
+        let authority = Authority::generate(CLUSTER_NAME)?;
         authority.write(directory.path())?;
         let (soft_state_sender, soft_states) = mpsc::unbounded_channel();
-        let names = free_addresses()?;
+        let peer_addresses = free_addresses()?;
         let program = program.to_owned();
         let processes = SortedMap::new();
         let mut cluster = Cluster {
@@ -88,18 +88,18 @@ impl Cluster {
             wrapper,
             directory,
             authority,
-            names,
+            peer_addresses,
             leader: None,
             processes,
             soft_state_sender,
             soft_states,
         };
-        for node in NODES {
+        for node in NODE_IDS {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.directory.path(), &format!("node-{node}"))?;
             fs::write(
                 cluster.config_path(node),
-                cluster.config(node) + &extra_config(&cluster.names[&node]),
+                cluster.config(node) + &extra_config(&cluster.peer_addresses[&node]),
             )?;
             cluster.restart(node).await?;
         }
@@ -159,8 +159,12 @@ impl Cluster {
     async fn send_signal(&self, node: u64, signal: &str) -> Result<(), Failure> {
         let process = self.processes.get(&node).and_then(Child::id);
         let process = process.ok_or_else(|| Failure(format!("node {node} is not running")))?;
-        let sent = Command::new("kill").arg(signal).arg(process.to_string()).status().await?;
-        if sent.success() { Ok(()) } else { Err(Failure(format!("cannot send a signal to node {node}"))) }
+        let kill_status = Command::new("kill").arg(signal).arg(process.to_string()).status().await?;
+        if kill_status.success() {
+            Ok(())
+        } else {
+            Err(Failure(format!("cannot send a signal to node {node}")))
+        }
     }
 
     /// The ids of the processes.
@@ -188,10 +192,10 @@ impl Cluster {
     pub async fn wait_for_leader(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
-            if let Ok(observed) = timeout(Duration::from_secs(1), self.next_soft_state()).await
-                && let Some(leader) = observed?.soft_state.leader
+            if let Ok(change) = timeout(Duration::from_secs(1), self.next_soft_state()).await
+                && let Some(leader) = change?.soft_state.leader
             {
-                self.leader = self.names.get(&leader.value()).cloned();
+                self.leader = self.peer_addresses.get(&leader.value()).cloned();
                 return Ok(());
             }
             for (node, process) in &mut self.processes {
@@ -213,11 +217,11 @@ impl Cluster {
     }
 
     pub fn addresses(&self) -> Vec<&str> {
-        self.names.values().map(PeerName::as_str).collect()
+        self.peer_addresses.values().map(PeerName::as_str).collect()
     }
 
-    pub fn peer_names(&self) -> SortedMap<u64, PeerName> {
-        self.names.clone()
+    pub fn addresses_by_node(&self) -> SortedMap<u64, PeerName> {
+        self.peer_addresses.clone()
     }
 
     pub fn credentials(&self, caller: Caller) -> Result<Credentials, Failure> {
@@ -231,7 +235,7 @@ impl Cluster {
 
     /// Opens a client that knows all nodes.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
-        let mut addresses: Vec<PeerName> = self.names.values().cloned().collect();
+        let mut addresses: Vec<PeerName> = self.peer_addresses.values().cloned().collect();
         // The leader comes first.
         addresses.sort_by_key(|address| Some(address) != self.leader.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
@@ -239,7 +243,7 @@ impl Cluster {
     }
 
     fn identity(&self, caller: Caller) -> Result<Identity, Failure> {
-        let cluster: ClusterName = CLUSTER.parse()?;
+        let cluster: ClusterName = CLUSTER_NAME.parse()?;
         Ok(Identity { caller, cluster })
     }
 
@@ -248,13 +252,17 @@ impl Cluster {
     }
 
     fn config(&self, node: u64) -> String {
-        let peers: Vec<String> =
-            self.names.iter().filter(|(id, _)| **id != node).map(|(_, name)| format!("\"{name}\"")).collect();
+        let peers: Vec<String> = self
+            .peer_addresses
+            .iter()
+            .filter(|(id, _)| **id != node)
+            .map(|(_, address)| format!("\"{address}\""))
+            .collect();
         format!(
-            "cluster:\n  node_id: {node}\n  name: {CLUSTER}\n  bind_address: \"{}\"\n  data_dir: node-{node}\n  \
+            "cluster:\n  node_id: {node}\n  name: {CLUSTER_NAME}\n  bind_address: \"{}\"\n  data_dir: node-{node}\n  \
              tls:\n    ca: ca.pem\n    cert: node-{node}.pem\n    key: node-{node}.key\n  \
              raft:\n    peers: [{}]\n",
-            self.names[&node],
+            self.peer_addresses[&node],
             peers.join(", ")
         )
     }
@@ -267,16 +275,16 @@ fn node_id(node: u64) -> Result<NodeId, Failure> {
 /// Finds a free port for each node, below the range from which the system gives ports to clients.
 fn free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
     let mut rng = system_entropy()?.stream("demo ports", 0);
-    let mut names = SortedMap::new();
-    for node in NODES {
+    let mut peer_addresses = SortedMap::new();
+    for node in NODE_IDS {
         let port = loop {
             let port = u16::try_from(rng.between(20_000, 32_000))?;
-            let is_taken = names.values().any(|name: &PeerName| name.port() == port);
+            let is_taken = peer_addresses.values().any(|address: &PeerName| address.port() == port);
             if !is_taken && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
                 break port;
             }
         };
-        names.insert(node, format!("127.0.0.1:{port}").parse()?);
+        peer_addresses.insert(node, format!("127.0.0.1:{port}").parse()?);
     }
-    Ok(names)
+    Ok(peer_addresses)
 }

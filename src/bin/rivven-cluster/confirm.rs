@@ -19,16 +19,17 @@ impl Confirmation {
     /// Returns whether [`ask`](Self::ask) will ask. Only then does a command need to find out what it would destroy.
     pub fn is_needed(&self) -> bool {
         // A background job would be stopped when it reads from its terminal.
-        let is_in_background = tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp());
+        let is_in_background =
+            tcgetpgrp(io::stdin()).is_ok_and(|foreground_group| foreground_group != getpgrp());
         !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal() && !is_in_background
     }
 
     /// On a terminal, says what will be lost, and fails unless the operator agrees.
-    pub fn ask(&self, loss: &str) -> Result<(), Failure> {
+    pub fn ask(&self, loss_description: &str) -> Result<(), Failure> {
         if !self.is_needed() {
             return Ok(());
         }
-        crate::output::print_error(format_args!("{loss}\nContinue? [y/N] "));
+        crate::output::print_error(format_args!("{loss_description}\nContinue? [y/N] "));
         match read_answer()?.to_lowercase().as_str() {
             "y" | "yes" => Ok(()),
             _ => Err(Failure("cancelled; nothing has changed".to_owned())),
@@ -37,7 +38,7 @@ impl Confirmation {
 }
 
 /// Asks the operator to type the name of the cluster or topic, even without a terminal.
-pub fn is_confirmed(kind: &str, name: &str) -> Result<bool, Failure> {
+pub fn confirm_by_name(kind: &str, name: &str) -> Result<bool, Failure> {
     print!("Type the name of the {kind} to continue: ");
     io::stdout().flush()?;
     Ok(read_answer()? == name)

@@ -14,7 +14,7 @@ use crate::lines::EVENTS;
 
 /// An event with its time, in JSON.
 #[derive(Serialize)]
-struct Timed<'a> {
+struct TimestampedEvent<'a> {
     time: String,
     event: &'a Event,
 }
@@ -23,7 +23,7 @@ struct Timed<'a> {
 static SHOWS_TIMESTAMPS: AtomicBool = AtomicBool::new(false);
 
 /// Adds the time to all later lines.
-pub fn show_times() {
+pub fn enable_timestamps() {
     SHOWS_TIMESTAMPS.store(true, Ordering::Relaxed);
 }
 
@@ -39,7 +39,7 @@ pub fn print_json(event: &Event) {
         return;
     }
     let line = if SHOWS_TIMESTAMPS.load(Ordering::Relaxed) {
-        serde_json::to_string(&Timed { time: timestamp(), event })
+        serde_json::to_string(&TimestampedEvent { time: timestamp(), event })
     } else {
         serde_json::to_string(event)
     };
@@ -129,20 +129,20 @@ fn describe(event: &Event) -> String {
 }
 
 fn describe_membership(membership: &Membership) -> String {
-    let list = |nodes: &BTreeSet<NodeId>| {
+    let format_ids = |nodes: &BTreeSet<NodeId>| {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         nodes.join(", ")
     };
-    let joint = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
-    let voters = format!("voters are {}{joint}", list(membership.voters()));
+    let joint_suffix = if membership.is_joint() { ", jointly with the previous voters" } else { "" };
+    let voters = format!("voters are {}{joint_suffix}", format_ids(membership.voters()));
     if membership.learners().is_empty() {
         return voters;
     }
-    format!("{voters}; learners are {}", list(membership.learners()))
+    format!("{voters}; learners are {}", format_ids(membership.learners()))
 }
 
 fn describe_gossip(event: swim::Event) -> String {
-    let what = match event {
+    let description = match event {
         swim::Event::Joined(node) => format!("node {node} has joined"),
         swim::Event::Rejoined(node) => format!("node {node} is back"),
         swim::Event::Suspected(node) => format!("node {node} does not answer"),
@@ -152,8 +152,8 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::Isolated => "this node is isolated: no member answers".to_owned(),
         swim::Event::Reconnected => "members answer again".to_owned(),
         swim::Event::HealthChanged(0) => "this node responds in time again".to_owned(),
-        swim::Event::HealthChanged(health) => {
-            format!("this node finds itself slow to respond: score {health} of 7 (0 is healthy)")
+        swim::Event::HealthChanged(score) => {
+            format!("this node finds itself slow to respond: score {score} of 7 (0 is healthy)")
         }
         swim::Event::Converged(hash) => format!("all members agree on the membership ({hash:016x})"),
         swim::Event::Updated(node) => format!("node {node} has new metadata"),
@@ -163,11 +163,11 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::ZoneUnreachable(zone) => format!(
             "many members stopped answering at once, the latest in zone {zone}: probably a network failure"
         ),
-        swim::Event::BacklogHigh(updates) => format!("{updates} updates are waiting to be sent"),
+        swim::Event::BacklogHigh(update_count) => format!("{update_count} updates are waiting to be sent"),
         swim::Event::VersionMismatch(node) => format!("node {node} uses an incompatible protocol version"),
         swim::Event::Fenced => "another process with this node's id was started later".to_owned(),
-        swim::Event::DialFailed(address, why) => format!("cannot connect to {address}: {why}"),
+        swim::Event::DialFailed(address, reason) => format!("cannot connect to {address}: {reason}"),
         other => format!("{other:?}"),
     };
-    format!("gossip: {what}")
+    format!("gossip: {description}")
 }

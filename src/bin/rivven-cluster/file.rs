@@ -14,8 +14,8 @@ use crate::output::Failure;
 /// The variable is not clap's `env`, whose value would conflict with options such as `--data-dir`.
 pub fn default() -> &'static OsStr {
     static PATH: LazyLock<OsString> = LazyLock::new(|| {
-        let chosen = std::env::var_os("RIVVEN_CONFIG").filter(|path| !path.is_empty());
-        chosen.unwrap_or_else(|| "rivven/node.yaml".into())
+        let from_environment = std::env::var_os("RIVVEN_CONFIG").filter(|path| !path.is_empty());
+        from_environment.unwrap_or_else(|| "rivven/node.yaml".into())
     });
     &PATH
 }
@@ -70,7 +70,7 @@ pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
 
 /// Returns the files of another certificate: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If
 /// the node's CA file does not exist, `ca.pem` next to the certificate is used. A client's file has everything.
-pub fn files_of(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
+pub fn credential_files(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
     if ClientFile::is_at(key_stem) {
         return CredentialFiles::single(key_stem);
     }

@@ -23,11 +23,12 @@ pub struct GlobalOptions {
 /// Rejects `--config` beside an option that replaces it. Clap does so only if both follow the last subcommand.
 pub fn check_conflicts(root: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
     let Some((_, matches)) = matches.subcommand() else { return Ok(()) };
-    let is_given = |name: &str| {
-        matches.ids().any(|id| id == name) && matches.value_source(name) == Some(ValueSource::CommandLine)
+    let is_given = |argument_id: &str| {
+        matches.ids().any(|id| id == argument_id)
+            && matches.value_source(argument_id) == Some(ValueSource::CommandLine)
     };
-    for (name, flag) in [("folder", "--folder"), ("data_dir", "--data-dir")] {
-        if is_given("config") && is_given(name) {
+    for (argument_id, flag) in [("folder", "--folder"), ("data_dir", "--data-dir")] {
+        if is_given("config") && is_given(argument_id) {
             let message = format!("the argument '--config <FILE>' cannot be used with '{flag} <DIR>'");
             return Err(root.error(ErrorKind::ArgumentConflict, message));
         }

@@ -11,7 +11,7 @@ use rivven_cluster::quic::{JoinConfig, JoinToken};
 use tokio::time::sleep;
 
 use crate::output::Failure;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 use crate::{access, check, file, values};
 
 /// Pause between two attempts of `run --join`.
@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const HOLD_FILE: &str = "hold";
 
 #[derive(clap::Args)]
-struct Target {
+struct SetupOptions {
     /// Configuration file to write, named node.yaml [default: $RIVVEN_CONFIG, or rivven/node.yaml].
     #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
     config: PathBuf,
@@ -43,7 +43,7 @@ fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -
     if is_learner { folder.as_learner() } else { folder }
 }
 
-impl Target {
+impl SetupOptions {
     fn open(&self, is_learner: bool, runs_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
         if runs_here && let Some(address) = self.metrics {
             check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
@@ -75,7 +75,7 @@ pub struct InitOptions {
     #[arg(long)]
     reuse_ca: bool,
     #[command(flatten)]
-    target: Target,
+    target: SetupOptions,
 }
 
 /// Set up another node with a join token, or replace a node that lost its disk.
@@ -109,12 +109,12 @@ pub struct JoinOptions {
     #[arg(long, default_value = "1m", value_parser = values::duration, value_name = "TIME")]
     timeout: Duration,
     #[command(flatten)]
-    target: Target,
+    target: SetupOptions,
 }
 
 /// Options of `run` for unattended setup.
 #[derive(clap::Args)]
-pub struct Unattended {
+pub struct UnattendedOptions {
     /// If the node is not set up yet, first join through these members, or wait for `init`.
     #[arg(long, value_name = "MEMBERS", value_delimiter = ',', requires_all = ["token_file", "address"])]
     join: Vec<PeerName>,
@@ -144,10 +144,10 @@ pub async fn init(options: &InitOptions) -> Result<(), Failure> {
     let InitOptions { cluster, address, reuse_ca, target } = options;
     let is_learner = false;
     let runs_here = true;
-    let (folder, node) = target.open(is_learner, runs_here)?;
+    let (folder, node_options) = target.open(is_learner, runs_here)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
     // Creates the cluster with its founding record.
-    let token = folder.found(cluster, address, &node)?;
+    let token = folder.found(cluster, address, &node_options)?;
     check::warn(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
     println!("If your application embeds the node, start it with {} instead.\n", folder.file().display());
@@ -166,10 +166,13 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         Some(path) => read_token(path)?,
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
-    let (folder, node) = options.target.open(options.learner, !options.no_verify)?;
-    let earlier = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
-    let address =
-        options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
+    let (folder, node_options) = options.target.open(options.learner, !options.no_verify)?;
+    let configured_address = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
+    let address = options
+        .address
+        .clone()
+        .or_else(configured_address)
+        .or_else(|| options.members.iter().find_map(local_address_towards));
     let address = address
         .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
@@ -177,8 +180,8 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     config.timeout = options.timeout;
     config.verifies_address = !options.no_verify;
     let members: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
-    let what = format!("the cluster at {} to admit this node", members.join(", "));
-    let joined = announced(&what, folder.ensure_member(&config, &node)).await?;
+    let awaited = format!("the cluster at {} to admit this node", members.join(", "));
+    let joined = with_wait_notice(&awaited, folder.ensure_member(&config, &node_options)).await?;
     if config.verifies_address {
         check::warn(&folder.file()).await;
     }
@@ -198,26 +201,26 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
 /// Says what a join has done besides setting up the node.
 fn describe(joined: &Joined) -> Vec<String> {
     match joined {
-        Joined::Admitted { is_inspected, replaces, silent_voters, kept, .. } => {
-            let role = match replaces {
-                Some(former) => {
-                    Some(format!("It replaces node {former}, which is removed when this node has caught up."))
-                }
+        Joined::Admitted { is_inspected, replaces, silent_voters, kept: kept_paths, .. } => {
+            let replacement_note = match replaces {
+                Some(replaced_node) => Some(format!(
+                    "It replaces node {replaced_node}, which is removed when this node has caught up."
+                )),
                 None if !*is_inspected => Some(
                     "The member is older than 0.1.3, so it has not checked the address; see `member list`."
                         .to_owned(),
                 ),
                 // Nothing suggests that the operator expects a replacement.
-                None if silent_voters.is_empty() && kept.is_empty() => None,
+                None if silent_voters.is_empty() && kept_paths.is_empty() => None,
                 None => Some("It replaces no member.".to_owned()),
             };
-            let mut lines = Vec::from_iter(role);
+            let mut lines = Vec::from_iter(replacement_note);
             if replaces.is_none() {
                 for voter in silent_voters {
                     lines.push(format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards."));
                 }
             }
-            for path in kept {
+            for path in kept_paths {
                 lines.push(format!("Files of the former node are kept in {}.", path.display()));
             }
             lines
@@ -230,19 +233,19 @@ fn describe(joined: &Joined) -> Vec<String> {
     }
 }
 
-impl Unattended {
+impl UnattendedOptions {
     /// Waits until the node is not held and, with `--join`, until the file belongs to a node that can start.
     pub async fn prepare(&self, path: &Path) -> Result<(), Failure> {
-        let hold = path.with_file_name(HOLD_FILE);
+        let hold_path = path.with_file_name(HOLD_FILE);
         loop {
-            if hold.exists() {
-                tracing::warn!("the node does not start until {} is deleted", hold.display());
-                wait_until(|| !hold.exists()).await;
+            if hold_path.exists() {
+                tracing::warn!("the node does not start until {} is deleted", hold_path.display());
+                wait_until(|| !hold_path.exists()).await;
             }
             tokio::select! {
                 biased;
-                () = wait_until(|| hold.exists()) => {}
-                joined = self.join(path) => if !hold.exists() { return joined },
+                () = wait_until(|| hold_path.exists()) => {}
+                joined = self.join(path) => if !hold_path.exists() { return joined },
             }
         }
     }
@@ -252,9 +255,9 @@ impl Unattended {
         let Some(address) = &self.address else { return Ok(()) };
         let folder =
             with_placement(NodeFolder::open(file::directory_of(path)?)?, self.rack.as_ref(), self.learner);
-        let mut reported = String::new();
+        let mut last_reported_error = String::new();
         while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
-            let before = std::fs::read(path).ok();
+            let config_before = std::fs::read(path).ok();
             let attempt = async {
                 let config = JoinConfig::new(read_token(token_file)?, self.join.clone(), address.clone());
                 Ok::<_, Failure>(
@@ -265,7 +268,7 @@ impl Unattended {
             let outcome = tokio::select! {
                 biased;
                 outcome = attempt => outcome,
-                () = wait_until(|| std::fs::read(path).ok() != before) => continue,
+                () = wait_until(|| std::fs::read(path).ok() != config_before) => continue,
             };
             match outcome {
                 Ok(joined) => {
@@ -274,9 +277,9 @@ impl Unattended {
                     }
                     return Ok(());
                 }
-                Err(obstacle) if obstacle.0 != reported => {
-                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {obstacle}");
-                    reported = obstacle.0;
+                Err(failure) if failure.0 != last_reported_error => {
+                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {failure}");
+                    last_reported_error = failure.0;
                 }
                 Err(_) => {}
             }
@@ -299,10 +302,10 @@ impl Unattended {
     fn warn_of_ignored_flags(&self, file: &NodeFile, address: &PeerName) {
         let path = file.path.display();
         let settings = &file.settings;
-        let stored = &file.runnable.advertise_address;
-        if stored != address {
+        let stored_address = &file.runnable.advertise_address;
+        if stored_address != address {
             tracing::warn!(
-                "the node keeps its address {stored}; to use {address}, change advertise_address in {path}"
+                "the node keeps its address {stored_address}; to use {address}, change advertise_address in {path}"
             );
         }
         if self.rack.is_some() && self.rack != settings.rack {
@@ -345,11 +348,11 @@ fn read_token(path: &Path) -> Result<JoinToken, Failure> {
 }
 
 /// Returns the local IP address that routes to a member, with that member's port. Sends no packet.
-fn own_address(member: &PeerName) -> Option<PeerName> {
+fn local_address_towards(member: &PeerName) -> Option<PeerName> {
     let member = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
-    let any: IpAddr =
+    let unspecified_ip: IpAddr =
         if member.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((unspecified_ip, 0)).ok()?;
     socket.connect(member).ok()?;
     SocketAddr::new(socket.local_addr().ok()?.ip(), member.port()).to_string().parse().ok()
 }

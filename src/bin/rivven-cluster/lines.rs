@@ -18,33 +18,35 @@ const LINES_MAX: usize = 8192;
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events of a node, on the standard output.
-pub static EVENTS: Lines = Lines {
-    thread: "rivven events",
-    report: |lost| {
-        tracing::warn!("standard output was blocked: {lost} events are missing from it");
+pub static EVENTS: LineQueue = LineQueue {
+    thread_name: "rivven events",
+    report_dropped: |dropped_lines| {
+        tracing::warn!("standard output was blocked: {dropped_lines} events are missing from it");
         String::new()
     },
     queue: OnceLock::new(),
-    lost: AtomicU64::new(0),
+    dropped_lines: AtomicU64::new(0),
 };
 /// Log of the program, on the standard error.
-pub static LOG: Lines = Lines {
-    thread: "rivven log",
-    report: |lost| format!("standard error was blocked: {lost} lines are missing here\n"),
+pub static LOG: LineQueue = LineQueue {
+    thread_name: "rivven log",
+    report_dropped: |dropped_lines| {
+        format!("standard error was blocked: {dropped_lines} lines are missing here\n")
+    },
     queue: OnceLock::new(),
-    lost: AtomicU64::new(0),
+    dropped_lines: AtomicU64::new(0),
 };
 
 /// An output that never blocks its writers.
-pub struct Lines {
+pub struct LineQueue {
     /// Name of the thread that writes.
-    thread: &'static str,
+    thread_name: &'static str,
     /// Reports the number of dropped lines. Returns a text that is written in their place.
-    report: fn(u64) -> String,
+    report_dropped: fn(u64) -> String,
     /// Empty until the thread was started.
     queue: OnceLock<SyncSender<Message>>,
     /// Number of lines that were dropped since the last report.
-    lost: AtomicU64,
+    dropped_lines: AtomicU64,
 }
 
 enum Message {
@@ -53,27 +55,29 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-impl Lines {
+impl LineQueue {
     /// Starts the thread that writes to `output`.
     pub fn start(&'static self, output: &impl AsFd) -> io::Result<()> {
         // The handles of the standard library have a lock, which a blocked write would keep.
         let file = File::from(output.as_fd().try_clone_to_owned()?);
-        let (queue, lines) = sync_channel(LINES_MAX);
-        std::thread::Builder::new().name(self.thread.to_owned()).spawn(move || self.write(file, &lines))?;
+        let (queue, messages) = sync_channel(LINES_MAX);
+        std::thread::Builder::new()
+            .name(self.thread_name.to_owned())
+            .spawn(move || self.write(file, &messages))?;
         self.queue.get_or_init(|| queue);
         Ok(())
     }
 
-    fn write(&self, mut file: File, lines: &Receiver<Message>) {
+    fn write(&self, mut file: File, messages: &Receiver<Message>) {
         // A node keeps running when its output is closed or goes to a full disk.
-        for message in lines {
+        for message in messages {
             match message {
                 Message::Text(text) => _ = file.write_all(&text),
-                Message::Flush(done) => _ = done.try_send(()),
+                Message::Flush(confirmation_sender) => _ = confirmation_sender.try_send(()),
             }
-            let lost = self.lost.swap(0, Ordering::Relaxed);
-            if lost > 0 {
-                let _ = file.write_all((self.report)(lost).as_bytes());
+            let dropped_lines = self.dropped_lines.swap(0, Ordering::Relaxed);
+            if dropped_lines > 0 {
+                let _ = file.write_all((self.report_dropped)(dropped_lines).as_bytes());
             }
         }
     }
@@ -86,7 +90,7 @@ impl Lines {
             return;
         };
         if queue.try_send(Message::Text(text)).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+            self.dropped_lines.fetch_add(1, Ordering::Relaxed);
             metrics::counter!("rivven_lines_dropped_total").increment(1);
         }
     }
@@ -94,15 +98,15 @@ impl Lines {
     /// Waits until all lines are written, but not for a reader that has stalled.
     pub fn flush(&self) {
         let Some(queue) = self.queue.get() else { return };
-        let (done, written) = sync_channel(1);
-        if queue.try_send(Message::Flush(done)).is_ok() {
-            let _ = written.recv_timeout(FLUSH_TIMEOUT);
+        let (confirmation_sender, confirmation) = sync_channel(1);
+        if queue.try_send(Message::Flush(confirmation_sender)).is_ok() {
+            let _ = confirmation.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
 
 /// Writes to an output in the form that `tracing` expects: one call for each event.
-pub struct Writer(pub &'static Lines);
+pub struct Writer(pub &'static LineQueue);
 
 impl Write for Writer {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {

@@ -161,7 +161,9 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
         .parse_lossy(&directives);
     let names_audit_log = directives == "off" || directives.contains(AUDIT_TARGET);
     match format!("{AUDIT_TARGET}=info").parse() {
-        Ok(audit) if matches!(command, Command::Run(_)) && !names_audit_log => filter.add_directive(audit),
+        Ok(audit_directive) if matches!(command, Command::Run(_)) && !names_audit_log => {
+            filter.add_directive(audit_directive)
+        }
         Ok(_) | Err(_) => filter,
     }
 }
@@ -199,7 +201,7 @@ fn main() -> ExitCode {
     if let Command::Run(options) = &arguments.command {
         memory::tune(&options.config);
     } else if matches!(arguments.command, Command::Backup(_) | Command::Restore(_)) {
-        memory::economize();
+        memory::tune_for_small_budget();
     }
     if !handles_signals {
         signals::handle_signals_as_pid_1();
@@ -222,8 +224,9 @@ const DESCRIPTORS_MIN: usize = 16;
 
 /// Runs a command. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
 fn start(command: Command) -> Result<ExitCode, Failure> {
-    let spare: Result<Vec<File>, io::Error> = (0..DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
-    drop(spare.map_err(|error| {
+    let spare_files: Result<Vec<File>, io::Error> =
+        (0..DESCRIPTORS_MIN).map(|_| File::open("/dev/null")).collect();
+    drop(spare_files.map_err(|error| {
         Failure(format!("cannot open {DESCRIPTORS_MIN} files: {error}; raise the limit (`ulimit -n`)"))
     })?);
     if let Command::Run(options) = command {

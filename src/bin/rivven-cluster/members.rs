@@ -14,7 +14,7 @@ use crate::confirm::Confirmation;
 
 use crate::output::{Failure, print_json};
 use crate::removal::Consequences;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// List, add, promote, demote and remove Raft members, and cancel pending joins.
 #[derive(clap::Args)]
@@ -131,15 +131,15 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
             return add(access, id(*node)?, address.parse()?, !learner).await;
         }
         Action::Promote { access, nodes, remove, confirmation } => {
-            let promoted = steps(nodes, Step::Promote)?;
-            (access, [promoted, steps(remove, Step::Remove)?].concat(), Some(confirmation))
+            let promotions = steps(nodes, Step::Promote)?;
+            (access, [promotions, steps(remove, Step::Remove)?].concat(), Some(confirmation))
         }
         Action::Demote { access, nodes } => (access, steps(nodes, Step::Demote)?, None),
         Action::Remove { access, nodes, confirmation } => {
             (access, steps(nodes, Step::Remove)?, Some(confirmation))
         }
     };
-    let (client, members) = reach_leader(&access.as_operator()).await?;
+    let (client, members) = connect_to_leader(&access.as_operator()).await?;
     let consequences = warn_of_removals(&client, &members, &steps).await?;
     if !consequences.losses.is_empty()
         && let Some(confirmation) = confirmation
@@ -147,14 +147,14 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
         confirmation
             .ask("The removal is permanent, and the cluster loses the records that no other member has.")?;
     }
-    print(&change(&client, steps).await?);
+    print_members(&apply_steps(&client, steps).await?);
     Ok(())
 }
 
 /// Opens a client, and returns the leader's view of the members.
 ///
 /// Without a leader, each of the requests of a change would wait for the whole timeout.
-async fn reach_leader(access: &Access) -> Result<(Client, Members), Failure> {
+async fn connect_to_leader(access: &Access) -> Result<(Client, Members), Failure> {
     let client = access.client()?;
     let members = client.members().await?;
     if !is_from_leader(&members) {
@@ -175,12 +175,12 @@ async fn warn_of_removals(
     members: &Members,
     steps: &[Step],
 ) -> Result<Consequences, Failure> {
-    let leavers: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
-    if leavers.iter().all(|node| members.removed.contains(node)) {
+    let leaving_nodes: Vec<NodeId> = Change::Steps(steps.to_vec()).leavers().collect();
+    if leaving_nodes.iter().all(|node| members.removed.contains(node)) {
         return Ok(Consequences::default());
     }
     let consequences = match client.metadata().await {
-        Ok((_, metadata)) => Consequences::of(&leavers, members, &metadata),
+        Ok((_, metadata)) => Consequences::of(&leaving_nodes, members, &metadata),
         Err(error @ ClientError::Unavailable(_)) => return Err(error.into()),
         // The change reports why this certificate is refused.
         Err(_) => Consequences::default(),
@@ -192,23 +192,23 @@ async fn warn_of_removals(
 }
 
 /// Changes the members, and closes the client.
-async fn change(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
-    let what = if steps.iter().any(|step| matches!(step, Step::Promote(_))) {
+async fn apply_steps(client: &Client, steps: Vec<Step>) -> Result<Members, Failure> {
+    let awaited = if steps.iter().any(|step| matches!(step, Step::Promote(_))) {
         "the learners to catch up, and for the change to be committed"
     } else {
         "the leader to accept and commit the change"
     };
-    let members = announced(what, client.change_members(steps)).await?;
+    let members = with_wait_notice(awaited, client.change_members(steps)).await?;
     client.close();
     Ok(members)
 }
 
-async fn add(access: &Access, node: NodeId, address: PeerName, votes: bool) -> Result<(), Failure> {
-    let (client, _) = reach_leader(&access.as_operator()).await?;
-    let added = client.add_member(node, address, votes);
-    let members = announced("the leader to accept and commit the change", added).await?;
+async fn add(access: &Access, node: NodeId, address: PeerName, is_voter: bool) -> Result<(), Failure> {
+    let (client, _) = connect_to_leader(&access.as_operator()).await?;
+    let addition = client.add_member(node, address, is_voter);
+    let members = with_wait_notice("the leader to accept and commit the change", addition).await?;
     client.close();
-    print(&members);
+    print_members(&members);
     Ok(())
 }
 
@@ -234,7 +234,7 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
     if json {
         return print_json(&MemberList { members, pending_joins });
     }
-    print(&members);
+    print_members(&members);
     for join in pending_joins.iter() {
         println!("pending: {join}");
     }
@@ -242,34 +242,36 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
 }
 
 async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
-    let (client, members) = reach_leader(&access.as_operator()).await?;
-    let pending = client.pending_joins().await?;
-    let part = members.members.iter().find(|member| member.node == node).map(|member| member.part);
+    let (client, members) = connect_to_leader(&access.as_operator()).await?;
+    let pending_joins = client.pending_joins().await?;
+    let raft_role = members.members.iter().find(|member| member.node == node).map(|member| member.part);
     // An interrupted cancellation leaves a learner that has never answered.
-    let is_idle =
+    let has_never_answered =
         |member: &MemberStatus| member.node == node && member.matched.is_some_and(|index| index.value() == 0);
-    let is_pending = pending.iter().any(|join| join.node == node) || members.members.iter().any(is_idle);
-    let is_voter = part.is_some_and(|part| part != Part::Learner);
+    let is_pending =
+        pending_joins.iter().any(|join| join.node == node) || members.members.iter().any(has_never_answered);
+    let is_voter = raft_role.is_some_and(|raft_role| raft_role != Part::Learner);
     let can_cancel = is_pending && !is_voter;
     if !can_cancel && !members.removed.contains(&node) {
-        let advice = if part.is_some() {
+        let advice = if raft_role.is_some() {
             "has joined already: use `member remove`"
         } else {
             "is no pending join: see `member list`"
         };
         return Err(Failure(format!("node {node} {advice}")));
     }
-    let members = announced("the leader to remove the node", client.cancel_join(node)).await?;
+    let members = with_wait_notice("the leader to remove the node", client.cancel_join(node)).await?;
     client.close();
     println!("cancelled the join of node {node}");
-    print(&members);
+    print_members(&members);
     Ok(())
 }
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
-    let to = options.to.map(id).transpose()?;
-    let (client, _) = reach_leader(&options.access.as_operator()).await?;
-    let leader = announced("the new leader to take over", client.transfer_leadership(to)).await?;
+    let new_leader = options.to.map(id).transpose()?;
+    let (client, _) = connect_to_leader(&options.access.as_operator()).await?;
+    let leader =
+        with_wait_notice("the new leader to take over", client.transfer_leadership(new_leader)).await?;
     client.close();
     if let Some(leader) = &leader {
         println!("node {leader} leads");
@@ -280,15 +282,15 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let access = Access { config: options.config.clone(), operator: None, timeout: options.timeout };
     let node = crate::file::read(&options.config)?.settings.node_id;
-    let (client, members) = reach_leader(&access).await?;
+    let (client, members) = connect_to_leader(&access).await?;
     let steps = vec![Step::Remove(node)];
     warn_of_removals(&client, &members, &steps).await?;
     options.confirmation.ask(&format!(
         "Node {node} leaves its cluster permanently, and stops. It cannot return with this ID or its data."
     ))?;
-    let members = change(&client, steps).await?;
+    let members = apply_steps(&client, steps).await?;
     println!("node {node} has left the cluster; its id must not be used again");
-    print(&members);
+    print_members(&members);
     Ok(())
 }
 
@@ -297,18 +299,18 @@ fn steps(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Fail
 }
 
 /// Returns the name of a member's role.
-pub fn role(part: Part, leads: bool) -> &'static str {
+pub fn role(part: Part, is_leader: bool) -> &'static str {
     match part {
-        Part::Voter if leads => "leader",
+        Part::Voter if is_leader => "leader",
         Part::Voter => "voter",
         Part::Learner => "learner",
         Part::Outgoing => "outgoing",
     }
 }
 
-fn print(members: &Members) {
+fn print_members(members: &Members) {
     println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
-    for MemberStatus { node, part, address, matched, silent } in &members.members {
+    for MemberStatus { node, part, address, matched, silent: last_heard } in &members.members {
         let part = role(*part, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
         // A leader starts at 0 for each member, until that member has answered.
@@ -316,18 +318,19 @@ fn print(members: &Members) {
             Some(index) if index.value() > 0 => index.to_string(),
             Some(_) | None => "-".to_owned(),
         };
-        let silent = silent.map_or("-".to_owned(), |silent| format!("{} ms ago", silent.as_millis()));
-        println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {silent:>14}");
+        let last_heard =
+            last_heard.map_or("-".to_owned(), |last_heard| format!("{} ms ago", last_heard.as_millis()));
+        println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {last_heard:>14}");
     }
     if members.is_joint {
         println!("a joint membership change is in progress");
     }
-    for (what, nodes) in
+    for (label, nodes) in
         [("suspended, recovering from a damaged disk", &members.suspended), ("removed", &members.removed)]
     {
         if !nodes.is_empty() {
             let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            println!("{what}: {}", nodes.join(", "));
+            println!("{label}: {}", nodes.join(", "));
         }
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::access::{Access, id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// List and drain the nodes that host partitions; show the feature level.
 #[derive(clap::Args)]
@@ -112,25 +112,28 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
 async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
     let client = access.client()?;
     let (_, metadata) = client.metadata().await?;
-    let from = metadata.feature_level();
-    println!("the cluster is at feature level {from}");
+    let current_level = metadata.feature_level();
+    println!("the cluster is at feature level {current_level}");
     for (node, record) in metadata.nodes() {
         println!("node {node} supports level {}", record.features);
     }
     // Without partitions, nodes report what they support only when it matters.
     let has_partitions = access.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
-    let supported = metadata.nodes().map(|(_, record)| record.features).min();
-    let to = match supported {
+    let common_level = metadata.nodes().map(|(_, record)| record.features).min();
+    let target_level = match common_level {
         Some(level) if has_partitions => level,
         _ => FEATURE_LEVEL,
     };
-    if raise && to > from {
-        announced("all nodes to report the level that they support", client.raise_feature_level_to(to))
-            .await?;
+    if raise && target_level > current_level {
+        with_wait_notice(
+            "all nodes to report the level that they support",
+            client.raise_feature_level_to(target_level),
+        )
+        .await?;
         println!(
-            "the cluster is now at feature level {to}; nodes that support only a lower level can no longer start"
+            "the cluster is now at feature level {target_level}; nodes that support only a lower level can no longer start"
         );
-    } else if raise && from >= FEATURE_LEVEL {
+    } else if raise && current_level >= FEATURE_LEVEL {
         println!("the level stays the same: it is the highest that this version supports");
     } else if raise {
         println!("the level stays the same: not every node supports a higher one");
@@ -142,13 +145,13 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
 fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     let partitions =
         |node| metadata.partitions_of(node).filter_map(|partition| metadata.partition(partition));
-    let listed = |(node, record)| NodeRow {
+    let to_row = |(node, record)| NodeRow {
         node,
         replicas: partitions(node).count(),
         leads: partitions(node).filter(|partition| partition.leader == Some(node)).count(),
         record,
     };
-    let nodes: Vec<NodeRow> = metadata.nodes().map(listed).collect();
+    let nodes: Vec<NodeRow> = metadata.nodes().map(to_row).collect();
     if json {
         print_json(&nodes)?;
         return Ok(());
@@ -160,7 +163,7 @@ fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     for NodeRow { node, replicas, leads, record } in nodes {
         let rack = record.rack.as_deref().unwrap_or("-");
         let address = record.address.as_str();
-        let state = describe(record);
+        let state = describe_state(record);
         println!(
             "{node:>6}  {address:<24} {rack:<12} {:>6} {replicas:>8} {leads:>6}  {state}",
             record.weight
@@ -169,7 +172,7 @@ fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe(record: &NodeRecord) -> String {
+fn describe_state(record: &NodeRecord) -> String {
     let state = match record.state {
         NodeState::Active => "active".to_owned(),
         NodeState::ShuttingDown => "shutting down".to_owned(),
@@ -186,17 +189,17 @@ pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
     if *json {
         print_json(&explanation)?;
     } else {
-        print(&explanation);
+        print_explanation(&explanation);
     }
     Ok(())
 }
 
-fn print(explanation: &Explanation) {
+fn print_explanation(explanation: &Explanation) {
     let Explanation { node, verdict, .. } = explanation;
     println!("node {node}   {verdict}");
     match &explanation.record {
         Some(record) => {
-            println!("state      {}", describe(record));
+            println!("state      {}", describe_state(record));
             println!("session    {}, process {}, at {}", record.epoch, record.boot, record.address);
             let Explanation { replicas, in_sync, leads, .. } = explanation;
             println!(
@@ -211,18 +214,18 @@ fn print(explanation: &Explanation) {
         println!("member     no: it is not a member of the cluster");
     }
     match explanation.heard {
-        Some(heard) => println!("heartbeat  {} ms ago", heard.as_millis()),
+        Some(heartbeat_age) => println!("heartbeat  {} ms ago", heartbeat_age.as_millis()),
         None => println!("heartbeat  none since this leader was elected"),
     }
     match explanation.hint {
-        Some(hint) => {
-            let life = match hint.life {
+        Some(gossip_view) => {
+            let liveness = match gossip_view.life {
                 Life::Alive => "alive",
                 Life::Suspect => "suspect",
                 Life::Dead => "dead",
                 Life::Left => "left",
             };
-            println!("gossip     {life}, as process {}", hint.boot);
+            println!("gossip     {liveness}, as process {}", gossip_view.boot);
         }
         None => println!("gossip     no information"),
     }

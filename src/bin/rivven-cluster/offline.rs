@@ -72,7 +72,7 @@ pub fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
 }
 
 /// Reads the whole store. Any damage is an error.
-fn read(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> {
+fn read_store(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> {
     let mut storage = open(path, owner)?;
     Ok((storage.recover()?, storage.survey().map_err(with_advice)?))
 }
@@ -85,9 +85,9 @@ fn with_advice(error: StorageError) -> Failure {
 /// Rejects a data directory with an unfinished quarantine or restore.
 pub fn check_no_unfinished_work(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
-        let place = folder.place();
+        let location = folder.place();
         return Err(Failure(format!(
-            "{place} is damaged, and its quarantine is unfinished: start the node to finish it"
+            "{location} is damaged, and its quarantine is unfinished: start the node to finish it"
         )));
     }
     Ok(check_restored(folder)?)
@@ -107,19 +107,20 @@ pub struct InspectOptions {
 
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.find()?;
-    let (durable, survey) = read(&path, &owner)?;
+    let (durable, survey) = read_store(&path, &owner)?;
     let mut description = describe(&owner, &durable, &survey);
     if options.json {
         print_json(&description)?;
     } else {
         description["standing"] = describe_formation(&durable.standing).into();
-        print(&description, "");
+        print_fields(&description, "");
     }
     Ok(())
 }
 
 fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Value {
-    let Durable { boot, standing, snapshot, entries, hard_state, logs } = durable;
+    let Durable { boot: start_count, standing: formation_state, snapshot, entries, hard_state, logs } =
+        durable;
     let cluster_state = snapshot.as_ref().map(|snapshot| ClusterState::restore(&snapshot.state));
     let snapshot = snapshot.as_ref().map(|snapshot| {
         json!({
@@ -145,13 +146,13 @@ fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Va
     let logs: Vec<_> = logs
         .iter()
         .map(|(partition, log)| {
-            let (batches, bytes) = survey.sizes.get(&partition).copied().unwrap_or_default();
+            let (batch_count, bytes) = survey.sizes.get(&partition).copied().unwrap_or_default();
             json!({
                 "partition": partition.to_string(),
                 "start": log.start(),
                 "end": log.end(),
                 "high_watermark": log.high_watermark(),
-                "batches": batches,
+                "batches": batch_count,
                 "bytes": bytes,
             })
         })
@@ -159,8 +160,8 @@ fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Va
     json!({
         "cluster": owner.cluster,
         "node": owner.node,
-        "starts": boot,
-        "standing": format!("{standing:?}"),
+        "starts": start_count,
+        "standing": format!("{formation_state:?}"),
         "hard_state": { "term": hard_state.term, "vote": hard_state.vote, "commit": hard_state.commit },
         "snapshot": snapshot,
         "state_as_of_the_snapshot": state,
@@ -175,19 +176,19 @@ fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Va
 }
 
 /// Prints JSON as lines of names and values.
-fn print(value: &serde_json::Value, indent: &str) {
+fn print_fields(value: &serde_json::Value, indent: &str) {
     let Some(fields) = value.as_object() else { return };
     for (name, value) in fields {
         let name = name.replace('_', " ");
         if value.is_object() {
             println!("{indent}{name}");
-            print(value, &format!("{indent}  "));
+            print_fields(value, &format!("{indent}  "));
         } else if let Some(items) = value.as_array()
             && items.iter().any(|item| item.is_object())
         {
             for item in items {
                 println!("{indent}{name}");
-                print(item, &format!("{indent}  "));
+                print_fields(item, &format!("{indent}  "));
             }
         } else if value.is_null() {
             println!("{indent}{name:<24} none");
@@ -210,23 +211,23 @@ pub struct VerifyOptions {
 }
 
 pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
-    if let Some(from) = &options.from {
-        return verify_backup(from)
-            .map_err(|Failure(problem)| Failure(format!("{}: {problem}", from.display())));
+    if let Some(backup_path) = &options.from {
+        return verify_backup(backup_path)
+            .map_err(|Failure(problem)| Failure(format!("{}: {problem}", backup_path.display())));
     }
     let (path, owner) = options.data_dir.find()?;
-    let (durable, survey) = read(&path, &owner)?;
+    let (durable, survey) = read_store(&path, &owner)?;
     durable.check(owner.node)?;
     if let Some(snapshot) = &durable.snapshot {
         ClusterState::restore(&snapshot.state)?;
     }
-    let batches: u64 = survey.sizes.values().map(|(batches, _)| batches).sum();
+    let batch_count: u64 = survey.sizes.values().map(|(batch_count, _)| batch_count).sum();
     let bytes: u64 = survey.sizes.values().map(|(_, bytes)| bytes).sum();
     if survey.corrected_bits > 0 {
-        let bits = survey.corrected_bits;
+        let corrected_bits = survey.corrected_bits;
         let path = path.display();
         return Err(Failure(format!(
-            "{path} is damaged: flipped bits in records: {bits}; they are corrected when they are read, but check the disk"
+            "{path} is damaged: flipped bits in records: {corrected_bits}; they are corrected when they are read, but check the disk"
         )));
     }
     if survey.has_dead_damage {
@@ -241,19 +242,19 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
         "no damage found: {} after a snapshot of {} bytes; {} of records, {bytes} bytes",
         counted(durable.entries.len(), "entry"),
         durable.snapshot.map_or(0, |snapshot| snapshot.state.len()),
-        counted(batches, "batch")
+        counted(batch_count, "batch")
     );
     Ok(())
 }
 
 /// Opens the file of `--from`.
-pub fn input(from: &Path) -> io::Result<Box<dyn Read>> {
-    Ok(if from == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(from)?) })
+pub fn input(backup_path: &Path) -> io::Result<Box<dyn Read>> {
+    Ok(if backup_path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(backup_path)?) })
 }
 
 /// Reads a backup as `restore` would, but writes nothing.
-fn verify_backup(from: &Path) -> Result<(), Failure> {
-    let backup = Backup::read(BufReader::new(input(from)?))?;
+fn verify_backup(backup_path: &Path) -> Result<(), Failure> {
+    let backup = Backup::read(BufReader::new(input(backup_path)?))?;
     let Owner { cluster, node } = backup.owner().clone();
     let (recovery, gaps) = backup.preview()?;
     for gap in &gaps {

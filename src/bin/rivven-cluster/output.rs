@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use rivven_cluster::primitives::{lock, redact};
 
 /// Precedes the measurements of a binary that was built without `--release`.
-pub const DEBUG_BUILD: &str =
+pub const DEBUG_BUILD_NOTE: &str =
     "note: this is a debug build, so its times are not those of the product; measure with a release build";
 
 /// The first write error, except that of a closed pipe.
@@ -16,7 +16,7 @@ static WRITE_ERROR: Mutex<Option<String>> = Mutex::new(None);
 
 /// Writes to the standard output.
 pub fn print(text: Arguments<'_>) {
-    check_write(io::stdout().lock().write_fmt(text));
+    record_write_result(io::stdout().lock().write_fmt(text));
 }
 
 /// Writes a value as JSON to the standard output.
@@ -31,20 +31,20 @@ pub fn print_error(text: Arguments<'_>) {
 }
 
 /// Remembers a write error. Returns false if there was one.
-pub fn check_write(result: io::Result<()>) -> bool {
+pub fn record_write_result(result: io::Result<()>) -> bool {
     let Err(error) = result else { return true };
     if error.kind() != ErrorKind::BrokenPipe {
-        let mut problem = lock(&WRITE_ERROR);
-        problem.get_or_insert_with(|| error.to_string());
+        let mut write_error = lock(&WRITE_ERROR);
+        write_error.get_or_insert_with(|| error.to_string());
     }
     false
 }
 
 /// Checks that all output was written.
 pub fn check() -> Result<(), Failure> {
-    check_write(io::stdout().lock().flush());
-    let problem = lock(&WRITE_ERROR).take();
-    problem.map_or(Ok(()), |problem| Err(Failure(format!("cannot write the output: {problem}"))))
+    record_write_result(io::stdout().lock().flush());
+    let write_error = lock(&WRITE_ERROR).take();
+    write_error.map_or(Ok(()), |write_error| Err(Failure(format!("cannot write the output: {write_error}"))))
 }
 
 /// An error message for the terminal. It is displayed without private keys and join tokens.

@@ -16,7 +16,7 @@ use crate::access::{Access, id, ids};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::topic::NODE_STARTUP_TIMEOUT;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Preview, start and cancel a rebalance of partition replicas.
 #[derive(clap::Args)]
@@ -53,12 +53,12 @@ enum Action {
 }
 
 /// Maximum number of changes to print.
-const SHOWN_MAX: usize = 20;
+const LISTED_CHANGES_MAX: usize = 20;
 
 /// Output of `show --json`.
 #[derive(Serialize)]
 struct PlanJson {
-    active: Option<Active>,
+    active: Option<PlanProgress>,
     /// `None` if the cluster runs an earlier release.
     moves: Option<MoveList>,
     certificate: Certificate,
@@ -67,7 +67,7 @@ struct PlanJson {
 
 /// The plan that is being executed.
 #[derive(Serialize)]
-struct Active {
+struct PlanProgress {
     plan: ActivePlan,
     done: usize,
     under_way: usize,
@@ -83,20 +83,20 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             let extra_nodes =
                 extra_nodes.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
             let (client, manager) = access.as_operator().partitions().await?;
-            let active = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
-            let planned = manager.plan(extra_nodes)?;
+            let progress = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
+            let new_plan = manager.plan(extra_nodes)?;
             let moves = match manager.moves().await {
                 Err(ClientError::NotUpgraded(_)) => None,
-                listed => Some(listed?),
+                moves_result => Some(moves_result?),
             };
             if *json {
-                let Plan { changes, certificate } = planned;
-                print_json(&PlanJson { active, moves, certificate, changes })?;
+                let Plan { changes, certificate } = new_plan;
+                print_json(&PlanJson { active: progress, moves, certificate, changes })?;
             } else {
                 manager.with_metadata(|metadata| {
-                    print_active(active.as_ref());
+                    print_active(progress.as_ref());
                     print_moves(&moves.unwrap_or_default(), metadata);
-                    print_planned(&planned, metadata);
+                    print_planned(&new_plan, metadata);
                 });
             }
             client.close();
@@ -124,42 +124,42 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
 
 /// Parses a node that does not exist yet.
 fn parse_extra_node(text: &str) -> Result<PlanNode, Failure> {
-    let (number, rack) = text.split_once('@').map_or((text, None), |(number, rack)| (number, Some(rack)));
-    let number =
-        number.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
-    Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(number)?) })
+    let (node_id, rack) = text.split_once('@').map_or((text, None), |(node_id, rack)| (node_id, Some(rack)));
+    let node_id =
+        node_id.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
+    Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(node_id)?) })
 }
 
 /// Gives the nodes that have just joined the time to become active, so that the plan includes them.
 async fn wait_for_new_nodes(
     client: &Client,
     manager: &PartitionManager,
-    limit: Option<Duration>,
+    time_limit: Option<Duration>,
 ) -> Result<(), Failure> {
     // A join that completes meanwhile is in the list of members.
     let joins = client.pending_joins().await?;
     let members = client.members().await?.members;
     let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();
     nodes.extend(members.iter().map(|member| member.node));
-    let expected = manager.with_metadata(|metadata| {
+    let expected_count = manager.with_metadata(|metadata| {
         let is_active = |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
-        let is_empty = |node| metadata.partitions_of(node).next().is_none();
-        nodes.into_iter().filter(|node| is_active(*node) || is_empty(*node)).count()
+        let has_no_replicas = |node| metadata.partitions_of(node).next().is_none();
+        nodes.into_iter().filter(|node| is_active(*node) || has_no_replicas(*node)).count()
     });
-    let active = announced("new nodes to become active", manager.wait_for_nodes(expected));
-    if timeout(limit.unwrap_or(NODE_STARTUP_TIMEOUT), active).await.is_err() {
+    let activation = with_wait_notice("new nodes to become active", manager.wait_for_nodes(expected_count));
+    if timeout(time_limit.unwrap_or(NODE_STARTUP_TIMEOUT), activation).await.is_err() {
         eprintln!("note: the plan leaves out the nodes that are not active; see `node list`");
     }
     Ok(())
 }
 
-fn describe(plan: ActivePlan, schedule: Schedule) -> Active {
-    let Schedule { start, under_way, waiting, done, stale, is_paused } = schedule;
-    Active { plan, done, under_way, waiting: waiting + start.len(), stale, is_paused }
+fn describe(plan: ActivePlan, schedule: Schedule) -> PlanProgress {
+    let Schedule { start: startable, under_way, waiting, done, stale, is_paused } = schedule;
+    PlanProgress { plan, done, under_way, waiting: waiting + startable.len(), stale, is_paused }
 }
 
-fn print_active(active: Option<&Active>) {
-    if let Some(Active { plan, done, under_way, waiting, stale, is_paused }) = active {
+fn print_active(progress: Option<&PlanProgress>) {
+    if let Some(PlanProgress { plan, done, under_way, waiting, stale, is_paused }) = progress {
         let state = match (plan.is_complete, plan.is_cancelled) {
             (_, true) => "is being canceled",
             (true, false) => "is being executed",
@@ -181,15 +181,15 @@ fn print_active(active: Option<&Active>) {
 }
 
 fn print_moves(list: &MoveList, metadata: &Metadata) {
-    let count = list.moves.len() + list.omitted;
-    if count > 0 {
-        println!("partitions that are moving, or waiting to move: {count}");
+    let move_count = list.moves.len() + list.omitted;
+    if move_count > 0 {
+        println!("partitions that are moving, or waiting to move: {move_count}");
     }
-    for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(SHOWN_MAX) {
+    for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(LISTED_CHANGES_MAX) {
         println!("  {}: {} -> {} ({reason}): {progress}", name(*partition, metadata), ids(from), ids(to));
     }
-    if count > SHOWN_MAX {
-        println!("  and {} more", count - SHOWN_MAX);
+    if move_count > LISTED_CHANGES_MAX {
+        println!("  and {} more", move_count - LISTED_CHANGES_MAX);
     }
 }
 
@@ -198,8 +198,8 @@ fn name(partition: PartitionId, metadata: &Metadata) -> String {
     format!("{topic}/{}", partition.number)
 }
 
-fn print_planned(planned: &Plan, metadata: &Metadata) {
-    let Plan { changes, certificate } = planned;
+fn print_planned(new_plan: &Plan, metadata: &Metadata) {
+    let Plan { changes, certificate } = new_plan;
     let Certificate { moves, moves_bound, .. } = certificate;
     let proof = match certificate.proof {
         Proof::Minimal => "no plan copies fewer".to_owned(),
@@ -210,21 +210,22 @@ fn print_planned(planned: &Plan, metadata: &Metadata) {
         counted(changes.len(), "partition"),
         counted(moves, "replica")
     );
-    let decimal = |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
+    let format_millionths =
+        |millionths: u64| format!("{}.{:04}", millionths / 1_000_000, millionths % 1_000_000 / 100);
     println!(
         "fullest node: {} times its share of replicas before, {} after; {} and {} times its share of leaders",
-        decimal(certificate.replicas_before),
-        decimal(certificate.replicas_after),
-        decimal(certificate.leaders_before),
-        decimal(certificate.leaders_after)
+        format_millionths(certificate.replicas_before),
+        format_millionths(certificate.replicas_after),
+        format_millionths(certificate.leaders_before),
+        format_millionths(certificate.leaders_after)
     );
-    for unsatisfied in certificate.unsatisfied.iter().take(SHOWN_MAX) {
+    for unsatisfied in certificate.unsatisfied.iter().take(LISTED_CHANGES_MAX) {
         println!("not satisfied: {unsatisfied}");
     }
-    for change in changes.iter().take(SHOWN_MAX) {
+    for change in changes.iter().take(LISTED_CHANGES_MAX) {
         println!("  {}: {} -> {}", name(change.partition, metadata), ids(&change.from), ids(&change.to));
     }
-    if changes.len() > SHOWN_MAX {
-        println!("  and {} more", changes.len() - SHOWN_MAX);
+    if changes.len() > LISTED_CHANGES_MAX {
+        println!("  and {} more", changes.len() - LISTED_CHANGES_MAX);
     }
 }

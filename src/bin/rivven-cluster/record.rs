@@ -2,10 +2,10 @@
 
 use rivven_cluster::quic::Recorded;
 
-use crate::access::TIMEOUT;
+use crate::access::DEFAULT_TIMEOUT;
 use crate::output::Failure;
 use crate::target::{Target, TargetOptions};
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Save the flight recording of a running node.
 ///
@@ -18,9 +18,10 @@ pub struct Options {
 }
 
 pub async fn record(Options { target }: &Options) -> Result<(), Failure> {
-    let Target { client, address, .. } = target.open(target.access.timeout.unwrap_or(TIMEOUT)).await?;
-    let what = format!("{address} to write its recording");
-    let Recorded { path, steps, bytes } = announced(&what, client.write_flight(&address)).await?;
+    let Target { client, address, .. } =
+        target.open(target.access.timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
+    let awaited = format!("{address} to write its recording");
+    let Recorded { path, steps, bytes } = with_wait_notice(&awaited, client.write_flight(&address)).await?;
     client.close();
     println!("recorded {steps} steps, {bytes} bytes, on {address}: {path}");
     Ok(())

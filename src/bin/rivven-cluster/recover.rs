@@ -7,7 +7,7 @@ use rivven_cluster::driver::{Clock as _, Owner, SegmentStorage, Storage, SystemF
 use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
-use crate::confirm::is_confirmed;
+use crate::confirm::confirm_by_name;
 use crate::offline::check_no_unfinished_work;
 use crate::output::Failure;
 
@@ -36,11 +36,11 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let file = crate::file::read(&options.config)?;
     let (owner, mut storage) = open_to_write(&file)?;
     let durable = storage.recover()?;
-    let wall = TokioClock::start().wall();
-    let survivor = if options.independent {
-        let survivor = durable.survive_independently(owner.node, wall, system_entropy()?)?;
-        file.check_recovery(&durable, &survivor, options.independent)?;
-        explain(&owner, &survivor, None)?;
+    let wall_time = TokioClock::start().wall();
+    let recovery = if options.independent {
+        let recovery = durable.survive_independently(owner.node, wall_time, system_entropy()?)?;
+        file.check_recovery(&durable, &recovery, options.independent)?;
+        explain(&owner, &recovery, None)?;
         println!("It becomes an independent cluster, and can never be a member of the original one again.");
         let address = &file.runnable.advertise_address;
         if durable.address_of(owner.node).as_ref() == Some(address) {
@@ -48,17 +48,17 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
                 "WARNING: it keeps the address {address}, at which the original cluster expects its member."
             );
         }
-        survivor
+        recovery
     } else {
-        let survivor = durable.survive_at(owner.node, wall)?;
-        file.check_recovery(&durable, &survivor, options.independent)?;
-        explain(&owner, &survivor, Some(BEFORE_CONFIRMING))?;
-        if let Some(Superseded { by, .. }) = durable.superseded() {
+        let recovery = durable.survive_at(owner.node, wall_time)?;
+        file.check_recovery(&durable, &recovery, options.independent)?;
+        explain(&owner, &recovery, Some(BEFORE_CONFIRMING))?;
+        if let Some(Superseded { by: later_generation, .. }) = durable.superseded() {
             println!(
-                "The generation {by} has stopped this node. Its nodes stop in turn when they meet this one."
+                "The generation {later_generation} has stopped this node. Its nodes stop in turn when they meet this one."
             );
         }
-        survivor
+        recovery
     };
     if durable.refers_to_database() {
         println!(
@@ -69,12 +69,12 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
         );
         println!("A node whose database is empty or an incomplete copy cannot continue alone.");
     }
-    if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
+    if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }
-    storage.write(&survivor.batch)?;
+    storage.write(&recovery.batch)?;
     // The node records it at its start, too.
-    file.note_recovery(&survivor);
+    file.note_recovery(&recovery);
     println!("node {} is now the only voter. {NEXT_STEPS}", owner.node);
     Ok(())
 }
@@ -101,14 +101,15 @@ const BEFORE_CONFIRMING: &str = "Before you confirm:
 pub const NEXT_STEPS: &str = "Start it, and add nodes with new IDs and empty data directories. They get its partitions, and `plan start` spreads the leaders";
 
 /// Maximum number of partitions that a message names.
-const NAMED_MAX: usize = 20;
+const LISTED_PARTITIONS_MAX: usize = 20;
 
-/// Lists partitions, up to [`NAMED_MAX`].
+/// Lists partitions, up to [`LISTED_PARTITIONS_MAX`].
 pub fn list_partitions(partitions: &[(String, u32)]) -> String {
-    let first = partitions.iter().take(NAMED_MAX).map(|(topic, number)| format!("{topic}/{number}"));
-    let names = first.collect::<Vec<_>>().join(", ");
-    if partitions.len() > NAMED_MAX {
-        format!("{names} and {} more", partitions.len() - NAMED_MAX)
+    let listed_names =
+        partitions.iter().take(LISTED_PARTITIONS_MAX).map(|(topic, number)| format!("{topic}/{number}"));
+    let names = listed_names.collect::<Vec<_>>().join(", ");
+    if partitions.len() > LISTED_PARTITIONS_MAX {
+        format!("{names} and {} more", partitions.len() - LISTED_PARTITIONS_MAX)
     } else {
         names
     }
@@ -134,31 +135,33 @@ fn explain_partitions(holdings: &Holdings) {
 }
 
 /// Prints what the remaining node keeps, and what is lost. If there were other members, a warning and the `advice` follow, if there is any.
-pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: Option<&str>) -> Result<(), Failure> {
-    let list = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
-    let members = &survivor.members;
-    let others = members.members().filter(|node| *node != owner.node);
+pub fn explain(owner: &Owner, recovery: &ForcedRecovery, advice: Option<&str>) -> Result<(), Failure> {
+    let join_with_commas = |nodes: &mut dyn Iterator<Item = String>| nodes.collect::<Vec<_>>().join(", ");
+    let members = &recovery.members;
+    let other_members = members.members().filter(|node| *node != owner.node);
     println!("node {} of cluster {}", owner.node, owner.cluster);
     println!(
         "  voters, as far as it knows   {}",
-        list(&mut members.voters().iter().map(ToString::to_string))
+        join_with_commas(&mut members.voters().iter().map(ToString::to_string))
     );
-    println!("  its log ends at index        {}, in term {}", survivor.last, survivor.last_term);
-    println!("  known to be committed up to  {}", survivor.commit);
-    explain_partitions(&survivor.holdings(owner.node)?);
+    println!("  its log ends at index        {}, in term {}", recovery.last, recovery.last_term);
+    println!("  known to be committed up to  {}", recovery.commit);
+    explain_partitions(&recovery.holdings(owner.node)?);
     println!(
         "It becomes the only voter, with the only copy of each partition. Its whole log then counts as committed."
     );
-    println!("LOST: acknowledged commands after index {} in the logs of other nodes.", survivor.last);
+    println!("LOST: acknowledged commands after index {} in the logs of other nodes.", recovery.last);
     println!("LOST: revocations and restrictions after that index. Repeat them with `access`.");
-    let others = list(&mut others.map(|node| node.to_string()));
-    if !others.is_empty()
+    let other_members = join_with_commas(&mut other_members.map(|node| node.to_string()));
+    if !other_members.is_empty()
         && let Some(advice) = advice
     {
-        println!("NEVER START AGAIN: {others}. If they run and have a quorum, there will be two clusters");
-        let end =
-            if survivor.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };
-        println!("(split brain){end}.");
+        println!(
+            "NEVER START AGAIN: {other_members}. If they run and have a quorum, there will be two clusters"
+        );
+        let sentence_end =
+            if recovery.lineage(owner.node).is_some() { ", until they reach this node and stop" } else { "" };
+        println!("(split brain){sentence_end}.");
         println!("{advice}");
     }
     Ok(())

@@ -14,7 +14,7 @@ use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::system_entropy;
 
-use crate::confirm::is_confirmed;
+use crate::confirm::confirm_by_name;
 use crate::offline::input;
 use crate::output::Failure;
 use crate::recover::{NEXT_STEPS, explain};
@@ -73,14 +73,14 @@ const ONLY_IF_ALL_ARE_LOST: &str =
 pub fn restore(options: &Options) -> Result<(), Failure> {
     let config =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
-    let Some(from) = &options.from else { return abandon(&config) };
-    let existing = if config.exists() { Some(NodeFile::read(&config)?) } else { None };
-    let keep_from_starting = || mark_unfinished(options, &config, existing.as_ref());
+    let Some(backup_path) = &options.from else { return abandon(&config) };
+    let existing_file = if config.exists() { Some(NodeFile::read(&config)?) } else { None };
+    let keep_from_starting = || mark_unfinished(options, &config, existing_file.as_ref());
     // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
     if options.yes {
         keep_from_starting();
     }
-    match confirm_and_restore(options, from, &config, existing.as_ref()) {
+    match confirm_and_restore(options, backup_path, &config, existing_file.as_ref()) {
         Ok(Outcome::Restored) => Ok(()),
         Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
         Err(Failure(reason)) => Err(Failure(match keep_from_starting() {
@@ -96,8 +96,8 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
 /// Keeps the node from starting without data. Returns its data directory if that is marked now.
 ///
 /// An error here is either reported by the restore itself, or says less than the error of the restore.
-fn mark_unfinished(options: &Options, config: &Path, existing: Option<&NodeFile>) -> Option<PathBuf> {
-    if let Some(file) = existing {
+fn mark_unfinished(options: &Options, config: &Path, existing_file: Option<&NodeFile>) -> Option<PathBuf> {
+    if let Some(file) = existing_file {
         let is_marked = file.begin_restore().ok()?;
         return is_marked.then(|| file.runnable.data_dir.clone());
     }
@@ -141,45 +141,45 @@ enum Outcome {
 
 fn confirm_and_restore(
     options: &Options,
-    from: &Path,
+    backup_path: &Path,
     config: &Path,
-    existing: Option<&NodeFile>,
+    existing_file: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
-    let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", from.display()));
-    let configured = if options.sets_node_up() { None } else { existing };
-    let open = || {
-        let input = BufReader::new(input(from).map_err(|error| input_error(&error))?);
+    let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
+    let configured_node = if options.sets_node_up() { None } else { existing_file };
+    let open_backup = || {
+        let input = BufReader::new(input(backup_path).map_err(|error| input_error(&error))?);
         let backup = Backup::read(input).map_err(|error| input_error(&error))?;
         backup.check_database()?;
         let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
-        match configured {
+        match configured_node {
             Some(file) => file.adopt_backup(backup).map_err(|error| input_error(&error)),
             None => Ok::<_, Failure>(backup),
         }
     };
-    let backup = open()?;
+    let backup = open_backup()?;
     let owner = backup.owner().clone();
-    check_target(options, config, existing, &backup)?;
+    check_target(options, config, existing_file, &backup)?;
     let advice = if options.independent { None } else { Some(ONLY_IF_ALL_ARE_LOST) };
-    let survivor = backup.survivor()?;
-    if from.is_file() && from != Path::new("-") {
-        let (recovery, gaps) = open()?.preview().map_err(|error| input_error(&error))?;
+    let recovery_at_start = backup.survivor()?;
+    if backup_path.is_file() && backup_path != Path::new("-") {
+        let (recovery, gaps) = open_backup()?.preview().map_err(|error| input_error(&error))?;
         explain(&owner, &recovery, advice)?;
         for gap in gaps.iter() {
             println!("LOST: {gap}");
         }
     } else {
-        explain(&owner, &survivor, advice)?;
+        explain(&owner, &recovery_at_start, advice)?;
         println!("A stream can be read only once, so the records that it lacks are reported at its end.");
     }
-    if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
+    if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
         return Ok(Outcome::Declined);
     }
-    let restored = match configured {
+    let restore_result = match configured_node {
         Some(file) => file.restore_backup(backup),
         None => folder_of(config)?.restore(backup, &options.to_restore_options()),
     };
-    let contents = restored.map_err(|error| {
+    let contents = restore_result.map_err(|error| {
         let is_input_error =
             matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
         if is_input_error { input_error(&error) } else { error.into() }
@@ -188,7 +188,7 @@ fn confirm_and_restore(
         "node {} is restored up to index {}, as the only voter. {NEXT_STEPS}",
         owner.node, contents.last
     );
-    if configured.is_none() {
+    if configured_node.is_none() {
         let address = NodeFile::read(config)?.runnable.advertise_address;
         println!(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
@@ -201,8 +201,11 @@ fn confirm_and_restore(
              up the whole node, empty the data directory and repeat this with --authority."
         );
     }
-    let operator = Revocation::Name(Caller::Operator.into());
-    if survivor.policy().is_some_and(|policy| policy.revocations().any(|it| *it == operator)) {
+    let operator_revocation = Revocation::Name(Caller::Operator.into());
+    if recovery_at_start
+        .policy()
+        .is_some_and(|policy| policy.revocations().any(|revocation| *revocation == operator_revocation))
+    {
         warn_of_revoked_operator(config);
     }
     Ok(Outcome::Restored)
@@ -223,13 +226,14 @@ fn warn_of_revoked_operator(config: &Path) {
 /// Warns if the restored node trusts nothing but an intermediate CA.
 fn warn_of_missing_root(config: &Path) {
     let authority = config.with_file_name("authority");
-    let trust = config.with_file_name("ca.pem");
-    let is_copy = std::fs::read(&trust).ok() == std::fs::read(authority.join("ca.pem")).ok();
-    if is_copy && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
+    let trusted_ca_path = config.with_file_name("ca.pem");
+    let trusts_only_own_ca =
+        std::fs::read(&trusted_ca_path).ok() == std::fs::read(authority.join("ca.pem")).ok();
+    if trusts_only_own_ca && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
         eprintln!(
             "note: the node trusts only an intermediate CA; if other CAs have issued certificates for this cluster, append \
              their root to {}",
-            trust.display()
+            trusted_ca_path.display()
         );
     }
 }
@@ -238,19 +242,19 @@ fn warn_of_missing_root(config: &Path) {
 fn check_target(
     options: &Options,
     config: &Path,
-    existing: Option<&NodeFile>,
+    existing_file: Option<&NodeFile>,
     backup: &Backup<impl Read>,
 ) -> Result<(), Failure> {
-    if (existing.is_none() || options.sets_node_up()) && !config.ends_with("node.yaml") {
+    if (existing_file.is_none() || options.sets_node_up()) && !config.ends_with("node.yaml") {
         let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
                       existing file with --config, and omit --authority, --address and --metrics";
         return Err(Failure(format!("{}: {advice}", config.display())));
     }
     let can_use_backup_address = !options.independent && backup.address().is_some();
-    if existing.is_none() && options.address.is_none() && !can_use_backup_address {
+    if existing_file.is_none() && options.address.is_none() && !can_use_backup_address {
         return Err(Failure("the restored node needs an address: pass --address".to_owned()));
     }
-    if let Some(file) = existing
+    if let Some(file) = existing_file
         && file.runnable.data_dir.exists()
     {
         check_vacant(&SystemFolder::look(&file.runnable.data_dir)?)?;

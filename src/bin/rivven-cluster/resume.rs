@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rivven_cluster::driver::Storage as _;
 
-use crate::confirm::is_confirmed;
+use crate::confirm::confirm_by_name;
 use crate::output::Failure;
 use crate::recover::open_to_write;
 
@@ -45,7 +45,7 @@ pub fn resume(options: &Options) -> Result<(), Failure> {
     println!(
         "has reached it fails until it is restarted. Otherwise, run `recover` on one of the halted nodes instead."
     );
-    if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
+    if !options.yes && !confirm_by_name("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }
     storage.write(&batch)?;

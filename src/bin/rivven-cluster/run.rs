@@ -12,8 +12,8 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::events::{print_json, print_line, print_text, show_times};
-use crate::join::Unattended;
+use crate::events::{enable_timestamps, print_json, print_line, print_text};
+use crate::join::UnattendedOptions;
 use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
 use crate::signals::Signals;
@@ -48,55 +48,55 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     #[command(flatten)]
-    unattended: Unattended,
+    unattended: UnattendedOptions,
 }
 
 /// Exit code for a failure that a restart does not fix (`EX_CONFIG`).
-const NEEDS_CORRECTION: u8 = 78;
+const EXIT_NEEDS_CORRECTION: u8 = 78;
 
 /// Reason why the node does not run, or has stopped by itself.
-enum Stop {
+enum StopReason {
     /// Another start can succeed.
     Transient(Failure),
     /// Another start would fail in the same way.
     Permanent(Failure),
 }
 
-impl<E: Into<Failure>> From<E> for Stop {
-    fn from(error: E) -> Stop {
-        Stop::Transient(error.into())
+impl<E: Into<Failure>> From<E> for StopReason {
+    fn from(error: E) -> StopReason {
+        StopReason::Transient(error.into())
     }
 }
 
-impl Stop {
-    fn new(error: &impl std::fmt::Display, needs_correction: bool) -> Stop {
+impl StopReason {
+    fn new(error: &impl std::fmt::Display, needs_correction: bool) -> StopReason {
         let failure = Failure(error.to_string());
-        if needs_correction { Stop::Permanent(failure) } else { Stop::Transient(failure) }
+        if needs_correction { StopReason::Permanent(failure) } else { StopReason::Transient(failure) }
     }
 }
 
 pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
     match run_node(options).await {
         Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(Stop::Transient(failure)) => Err(failure),
-        Err(Stop::Permanent(failure)) => {
+        Err(StopReason::Transient(failure)) => Err(failure),
+        Err(StopReason::Permanent(failure)) => {
             LOG.send(format!("error: {failure}\n").into_bytes());
-            Ok(ExitCode::from(NEEDS_CORRECTION))
+            Ok(ExitCode::from(EXIT_NEEDS_CORRECTION))
         }
     }
 }
 
-async fn run_node(options: &Options) -> Result<(), Stop> {
+async fn run_node(options: &Options) -> Result<(), StopReason> {
     EVENTS.start(&std::io::stdout())?;
     let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let flight_requests = signal(SignalKind::user_defined1())?;
     tokio::select! {
         biased;
-        joined = options.unattended.prepare(&options.config) => joined.map_err(Stop::Permanent)?,
+        prepare_result = options.unattended.prepare(&options.config) => prepare_result.map_err(StopReason::Permanent)?,
         _ = stop_signals.next() => return Ok(()),
     }
-    let mut file = crate::file::read(&options.config).map_err(Stop::Permanent)?;
+    let mut file = crate::file::read(&options.config).map_err(StopReason::Permanent)?;
     // With `--found`, the node bootstraps a new cluster.
     file.founds = options.found;
     if let Some(directory) = &options.authority
@@ -108,33 +108,33 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
         );
     }
     file.authority = options.authority.clone().unwrap_or(file.authority);
-    let id = file.settings.node_id;
-    let bind = file.settings.bind_address;
+    let node_id = file.settings.node_id;
+    let bind_address = file.settings.bind_address;
     let address = file.runnable.advertise_address.clone();
     if options.timestamps || (!options.json && std::io::stdout().is_terminal()) {
-        show_times();
+        enable_timestamps();
     }
-    let print = if options.json { print_json } else { print_text };
-    let started = tokio::select! {
+    let print_event = if options.json { print_json } else { print_text };
+    let start_result = tokio::select! {
         biased;
-        started = file.start_boxed(Box::new(KeyValue::default()), print) => started,
+        start_result = file.start_boxed(Box::new(KeyValue::default()), print_event) => start_result,
         // Opening the store can take long, and tolerates a crash at any point.
         _ = stop_signals.next() => return Ok(()),
     };
-    let node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
+    let node = start_result.map_err(|error| StopReason::new(&error, error.needs_correction()))?;
     // Registers the counter, so that it is exported before the first line is dropped.
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {
-        print_line(&format!("node {id} listens on {bind}, and advertises {address}"));
+        print_line(&format!("node {node_id} listens on {bind_address}, and advertises {address}"));
     }
     let supervisor = Supervisor::connect();
     supervisor.notify_ready();
     tokio::spawn(write_flights(flight_requests, node.recorder().cloned()));
     tokio::select! {
-        ended = node.stopped() => return match ended {
+        stop_result = node.stopped() => return match stop_result {
             // The node was removed on request, so this is no failure.
             Ok(()) | Err(RaftNodeError::Driver(DriverError::Halted(Halt::Removed))) => Ok(()),
-            Err(RaftNodeError::Driver(error)) => Err(Stop::new(&error, error.needs_correction())),
+            Err(RaftNodeError::Driver(error)) => Err(StopReason::new(&error, error.needs_correction())),
             Err(error) => Err(error.into()),
         },
         () = supervisor.feed_watchdog() => {}
@@ -143,11 +143,11 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     supervisor.notify_stopping();
     tokio::select! {
         biased;
-        ended = node.shutdown() => ended?,
-        () = stop_signals.repeated() => return Err(Stop::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
+        stop_result = node.shutdown() => stop_result?,
+        () = stop_signals.wait_for_repetition() => return Err(StopReason::Transient(Failure("a second signal has cut the graceful shutdown short".to_owned()))),
     }
     if !options.json {
-        print_line(&format!("node {id} has stopped"));
+        print_line(&format!("node {node_id} has stopped"));
     }
     Ok(())
 }

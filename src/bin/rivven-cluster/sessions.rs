@@ -64,7 +64,7 @@ pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
                 print_json(&Vec::from_iter(sessions.iter().map(to_json)))?;
             } else {
                 println!("{:>10}  {:<24} {:>8} {:>8}  state", "session", "owner", "ttl (s)", "left (s)");
-                sessions.iter().for_each(print);
+                sessions.iter().for_each(print_session);
             }
         }
         Action::End { selector, is_unsafe, .. } => end(&client, *selector, *is_unsafe).await?,
@@ -75,27 +75,27 @@ pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
 
 async fn end(client: &Client, selector: SessionSelector, is_unsafe: bool) -> Result<(), Failure> {
     let release = if is_unsafe { Release::UnsafeImmediate } else { Release::AtExpiry };
-    let ended = match &client.end_sessions(selector, release).await?[..] {
+    let ended_sessions = match &client.end_sessions(selector, release).await?[..] {
         [] => return Err(Failure("no open session has this name or ID: see `session list`".to_owned())),
         [id] => format!("session {id}"),
-        all => format!("{} sessions", all.len()),
+        session_ids => format!("{} sessions", session_ids.len()),
     };
     if is_unsafe {
-        println!("ended {ended}; the locks and keys are released");
+        println!("ended {ended_sessions}; the locks and keys are released");
     } else {
         println!(
-            "ended {ended}; the locks and keys are released when the TTL is over, which `session list` shows"
+            "ended {ended_sessions}; the locks and keys are released when the TTL is over, which `session list` shows"
         );
     }
     Ok(())
 }
 
-fn print(session: &SessionStatus) {
+fn print_session(session: &SessionStatus) {
     let owner = session.owner.map_or_else(|| "(unknown)".to_owned(), |owner| owner.to_string());
-    let ttl = session.lifetime.as_secs();
-    let remaining = session.remaining.as_secs();
+    let ttl_seconds = session.lifetime.as_secs();
+    let remaining_seconds = session.remaining.as_secs();
     let state = if session.is_ended { "ended" } else { "open" };
-    println!("{:>10}  {owner:<24} {ttl:>8} {remaining:>8}  {state}", session.id.value());
+    println!("{:>10}  {owner:<24} {ttl_seconds:>8} {remaining_seconds:>8}  {state}", session.id.value());
     if let Some(description) = &session.description {
         println!("{:12}{}", "", String::from_utf8_lossy(description).escape_debug());
     }
@@ -103,7 +103,7 @@ fn print(session: &SessionStatus) {
         println!(
             "{:12}{} {:?}{}",
             "",
-            kind(place),
+            queue_kind(place),
             place.name,
             if place.is_waiting { " (waiting)" } else { "" }
         );
@@ -114,7 +114,7 @@ fn print(session: &SessionStatus) {
 }
 
 fn to_json(session: &SessionStatus) -> Value {
-    let place = |place: &SessionPlace| json!({ "kind": kind(place), "name": place.name, "waiting": place.is_waiting });
+    let place = |place: &SessionPlace| json!({ "kind": queue_kind(place), "name": place.name, "waiting": place.is_waiting });
     json!({
         "id": session.id.value(),
         "owner": session.owner.as_ref().map(Principal::to_string),
@@ -127,6 +127,6 @@ fn to_json(session: &SessionStatus) -> Value {
     })
 }
 
-fn kind(place: &SessionPlace) -> String {
+fn queue_kind(place: &SessionPlace) -> String {
     format!("{:?}", place.queue).to_lowercase()
 }

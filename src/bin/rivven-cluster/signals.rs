@@ -19,12 +19,12 @@ impl Signals {
     /// An ignored signal stays ignored, like SIGHUP under `nohup`. SIGINT and SIGTERM are always handled, because
     /// shells ignore SIGINT in the background jobs of scripts.
     pub fn listen(kinds: &[SignalKind]) -> io::Result<Signals> {
-        let always = [SignalKind::interrupt(), SignalKind::terminate()];
+        let always_handled = [SignalKind::interrupt(), SignalKind::terminate()];
         let ignored_mask = ignored_signals_mask();
         let mut signals = Vec::new();
         for &kind in kinds {
             let is_ignored = ignored_mask & (1 << (kind.as_raw_value() - 1)) != 0;
-            if always.contains(&kind) || !is_ignored {
+            if always_handled.contains(&kind) || !is_ignored {
                 signals.push((kind, signal(kind)?));
             }
         }
@@ -45,11 +45,11 @@ impl Signals {
     }
 
     /// Waits for a second request to stop. A terminal that closes, or a supervisor, may send one request as several signals.
-    pub async fn repeated(&mut self) {
-        let first = Instant::now();
+    pub async fn wait_for_repetition(&mut self) {
+        let first_signal_at = Instant::now();
         loop {
             let kind = self.next().await;
-            if kind != SignalKind::hangup() && first.elapsed() >= DEBOUNCE_TIME {
+            if kind != SignalKind::hangup() && first_signal_at.elapsed() >= DEBOUNCE_TIME {
                 return;
             }
         }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::access::TIMEOUT;
+use crate::access::DEFAULT_TIMEOUT;
 use crate::output::Failure;
 use crate::target::{Target, TargetOptions};
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Make a running node take a snapshot now.
 ///
@@ -21,13 +21,15 @@ pub struct Options {
 }
 
 pub async fn snapshot(Options { target }: &Options) -> Result<(), Failure> {
-    let limit = target.access.timeout;
-    let Target { client, address, .. } = target.open(limit.unwrap_or(TIMEOUT)).await?;
-    let what = format!("{address} to write its snapshot");
-    let index = timeout(limit.unwrap_or(Duration::MAX), announced(&what, client.snapshot(&address))).await;
+    let time_limit = target.access.timeout;
+    let Target { client, address, .. } = target.open(time_limit.unwrap_or(DEFAULT_TIMEOUT)).await?;
+    let awaited = format!("{address} to write its snapshot");
+    let index =
+        timeout(time_limit.unwrap_or(Duration::MAX), with_wait_notice(&awaited, client.snapshot(&address)))
+            .await;
     client.close();
     let index = index.map_err(|_| {
-        Failure(format!("timed out while waiting for {what}; `status` shows whether it still does"))
+        Failure(format!("timed out while waiting for {awaited}; `status` shows whether it still does"))
     })??;
     println!("{address} has a snapshot of index {index}");
     Ok(())

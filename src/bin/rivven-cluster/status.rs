@@ -16,7 +16,7 @@ use crate::health::ProblemJson;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::target::{Target, TargetOptions};
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Default of `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,19 +52,19 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             sleep(RETRY_DELAY).await;
         }
     });
-    let status = announced(&format!("{address} to answer"), status).await;
+    let status = with_wait_notice(&format!("{address} to answer"), status).await;
     let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
     let status = status
         .map_err(|_| Failure(format!("tried {address} for {} s: {last_error}", wait_limit.as_secs_f64())))?;
-    let machine = match timeout(wait_limit, client.state_machine_status(&address)).await {
-        Ok(Ok(machine)) if status.raft.is_some() => machine,
+    let machine_status = match timeout(wait_limit, client.state_machine_status(&address)).await {
+        Ok(Ok(machine_status)) if status.raft.is_some() => machine_status,
         _ => None,
     };
     let health = timeout(wait_limit, client.health(&address)).await;
     client.close();
     let health = health.map_err(|_| "no answer in time".to_owned());
     let health = health.and_then(|health| health.map_err(|error| error.to_string()));
-    let ready = readiness(&status, &health);
+    let readiness_result = readiness(&status, &health);
     let health = health.ok().flatten();
     let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
     let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
@@ -74,12 +74,12 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         Some(_) | None => None,
     };
     if options.json {
-        let machine = machine.as_ref();
-        let not_ready = ready.as_ref().err().map(ToString::to_string);
+        let machine_status = machine_status.as_ref();
+        let not_ready = readiness_result.as_ref().err().map(ToString::to_string);
         print_json(&StatusJson {
             status: &status,
-            machine,
-            ready: ready.is_ok(),
+            machine: machine_status,
+            ready: readiness_result.is_ok(),
             not_ready,
             unreadable_state,
             state_near_limit,
@@ -91,14 +91,14 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             problems: problems.iter().map(ProblemJson::from).collect(),
         })?;
     } else {
-        print(&status);
-        if let Some(machine) = &machine {
-            print_machine(machine);
+        print_status(&status);
+        if let Some(machine_status) = &machine_status {
+            print_machine(machine_status);
         }
-        print_health(&ready, health.as_ref());
+        print_health(&readiness_result, health.as_ref());
     }
     if options.ready {
-        ready?;
+        readiness_result?;
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
     }
 }
 
-fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
+fn print_health(readiness_result: &Result<(), NotReady>, health: Option<&Health>) {
     if let Some(health) = health {
         if let Some(lineage) = health.lineage {
             println!("lineage    {lineage}");
@@ -142,15 +142,16 @@ fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
             println!("           ATTENTION: {alarm}");
         }
     }
-    match ready {
+    match readiness_result {
         Ok(()) => println!("ready      yes"),
         Err(reason) => println!("ready      no: {reason}"),
     }
 }
 
 fn print_database(usage: DatabaseUsage) {
-    let free = usage.free_bytes.map(|free| format!(", {free} bytes free")).unwrap_or_default();
-    println!("database   {} bytes of journal{free}", usage.journal_bytes);
+    let free_space =
+        usage.free_bytes.map(|free_space| format!(", {free_space} bytes free")).unwrap_or_default();
+    println!("database   {} bytes of journal{free_space}", usage.journal_bytes);
     if let Some(reader) = usage.oldest_reader {
         println!("           {reader} retains {} bytes of commands", usage.retained_bytes);
     }
@@ -192,28 +193,29 @@ struct StatusJson<'a> {
     problems: Vec<ProblemJson>,
 }
 
-fn print_machine(machine: &MachineStatus) {
-    let versions = machine.rules.versions();
-    let supported = if versions.start() == versions.end() {
+fn print_machine(machine_status: &MachineStatus) {
+    let versions = machine_status.rules.versions();
+    let supported_versions = if versions.start() == versions.end() {
         format!("version {}", versions.end())
     } else {
         format!("versions {} to {}", versions.start(), versions.end())
     };
-    if let Some(name) = machine.rules.name() {
-        let in_force = machine.in_force.as_ref().map_or(1, |in_force| in_force.version);
+    if let Some(name) = machine_status.rules.name() {
+        let active_version =
+            machine_status.in_force.as_ref().map_or(1, |active_version| active_version.version);
         println!(
-            "version    {in_force} of state machine {name:?} is active; this binary supports {supported}"
+            "version    {active_version} of state machine {name:?} is active; this binary supports {supported_versions}"
         );
     }
-    if !machine.waits_for.is_empty() {
-        let nodes: Vec<String> = machine.waits_for.iter().map(ToString::to_string).collect();
+    if !machine_status.waits_for.is_empty() {
+        let nodes: Vec<String> = machine_status.waits_for.iter().map(ToString::to_string).collect();
         println!("           the next version waits for node {}", nodes.join(", "));
     }
-    println!("snapshot   {}", machine.snapshot);
-    for conflict in &machine.address_conflicts {
+    println!("snapshot   {}", machine_status.snapshot);
+    for conflict in &machine_status.address_conflicts {
         println!("           ATTENTION: {conflict}");
     }
-    if let Some(difference) = &machine.difference {
+    if let Some(difference) = &machine_status.difference {
         println!("           ATTENTION: {difference}");
     }
 }
@@ -246,12 +248,12 @@ pub fn describe_formation(formation: &FormationState) -> String {
     }
 }
 
-fn print(status: &Status) {
+fn print_status(status: &Status) {
     println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
     println!("cluster    {}", describe_formation(&status.formation));
     if let Some(refusal) = &status.refusal {
-        let urgency = if status.raft.is_some() { "ATTENTION" } else { "CANNOT GO ON" };
-        println!("           {urgency}: {refusal}");
+        let label = if status.raft.is_some() { "ATTENTION" } else { "CANNOT GO ON" };
+        println!("           {label}: {refusal}");
     }
     if let Some(raft) = &status.raft {
         let leader = raft.leader.map_or("unknown".to_owned(), |leader| format!("node {leader}"));
@@ -259,23 +261,25 @@ fn print(status: &Status) {
         println!("role       {}", raft.role);
         println!("term       {}", raft.term);
         println!("leader     {leader}");
-        let list = |nodes: &[NodeId]| {
+        let format_ids = |nodes: &[NodeId]| {
             let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
             nodes.join(", ")
         };
-        println!("voters     {}", list(&raft.voters));
+        println!("voters     {}", format_ids(&raft.voters));
         if !raft.learners.is_empty() {
-            println!("learners   {}", list(&raft.learners));
+            println!("learners   {}", format_ids(&raft.learners));
         }
         println!("commit     {}", indexes.commit);
         println!("applied    {}", indexes.applied);
         println!("log end    {} ({} on disk)", indexes.last, indexes.persisted);
     }
     for peer in &status.peers {
-        let who = peer.node.map_or("not yet identified".to_owned(), |node| format!("node {node}"));
+        let peer_identity = peer.node.map_or("not yet identified".to_owned(), |node| format!("node {node}"));
         match &peer.state {
-            LinkState::Up { .. } => println!("peer       {} ({who}): connected", peer.name),
-            LinkState::Down { reason } => println!("peer       {} ({who}): down: {reason}", peer.name),
+            LinkState::Up { .. } => println!("peer       {} ({peer_identity}): connected", peer.name),
+            LinkState::Down { reason } => {
+                println!("peer       {} ({peer_identity}): down: {reason}", peer.name)
+            }
         }
     }
     if let Some(gossip) = &status.gossip {

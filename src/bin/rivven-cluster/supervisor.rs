@@ -16,15 +16,15 @@ impl Supervisor {
             return Supervisor(None);
         }
         let (sender, states) = channel();
-        let report = move || {
+        let notify_all = move || {
             for state in states {
                 if let Err(error) = sd_notify::notify(&[state]) {
                     tracing::warn!("cannot notify systemd: {error}");
                 }
             }
         };
-        let thread = std::thread::Builder::new().name("rivven systemd".to_owned()).spawn(report);
-        Supervisor(thread.is_ok().then_some(sender))
+        let spawn_result = std::thread::Builder::new().name("rivven systemd".to_owned()).spawn(notify_all);
+        Supervisor(spawn_result.is_ok().then_some(sender))
     }
 
     fn notify(&self, state: NotifyState<'static>) {
@@ -45,10 +45,12 @@ impl Supervisor {
 
     /// Reports that the thread of the node works, as often as `WatchdogSec=` requires. Never returns.
     pub async fn feed_watchdog(&self) {
-        let Some(limit) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+        let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else {
+            return std::future::pending().await;
+        };
         loop {
             self.notify(NotifyState::Watchdog);
-            tokio::time::sleep(limit / 2).await;
+            tokio::time::sleep(watchdog_timeout / 2).await;
         }
     }
 }

@@ -8,7 +8,7 @@ use rivven_cluster::quic::Client;
 
 use crate::access::{Access, Cluster, id, ids};
 use crate::output::Failure;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Options that select a node and the certificate.
 #[derive(clap::Args)]
@@ -17,20 +17,20 @@ pub struct TargetOptions {
     pub access: Access,
     /// Node to ask, by ID or as host:port [default: the node of the configuration file].
     #[arg(long, value_name = "ID|ADDRESS", value_parser = parse)]
-    node: Option<Selector>,
+    node: Option<NodeSelector>,
 }
 
 #[derive(Clone)]
-enum Selector {
+enum NodeSelector {
     Id(NodeId),
     Address(PeerName),
 }
 
-fn parse(text: &str) -> Result<Selector, String> {
+fn parse(text: &str) -> Result<NodeSelector, String> {
     if let Ok(number) = text.parse() {
-        return id(number).map(Selector::Id).map_err(|failure| failure.0);
+        return id(number).map(NodeSelector::Id).map_err(|failure| failure.0);
     }
-    text.parse().map(Selector::Address).map_err(|error| format!("{error}; or the ID of a node"))
+    text.parse().map(NodeSelector::Address).map_err(|error| format!("{error}; or the ID of a node"))
 }
 
 /// A node, and a client that can ask it.
@@ -56,11 +56,11 @@ impl TargetOptions {
 
     async fn address(&self, cluster: &Cluster, client: &Client) -> Result<PeerName, Failure> {
         match (&self.node, &cluster.node) {
-            (Some(Selector::Address(address)), _) => Ok(address.clone()),
-            (Some(Selector::Id(node)), Some(file)) if *node == file.settings.node_id => {
+            (Some(NodeSelector::Address(address)), _) => Ok(address.clone()),
+            (Some(NodeSelector::Id(node)), Some(file)) if *node == file.settings.node_id => {
                 Ok(file.runnable.advertise_address.clone())
             }
-            (Some(Selector::Id(node)), _) => look_up(client, *node).await,
+            (Some(NodeSelector::Id(node)), _) => look_up_address(client, *node).await,
             (None, Some(file)) => Ok(file.runnable.advertise_address.clone()),
             (None, None) => {
                 let addresses: Vec<&str> = cluster.addresses.iter().map(PeerName::as_str).collect();
@@ -74,17 +74,17 @@ impl TargetOptions {
 }
 
 /// Asks any member for the address of a node.
-async fn look_up(client: &Client, node: NodeId) -> Result<PeerName, Failure> {
-    let what = format!("a member that knows the address of node {node}");
-    let members = announced(&what, client.members_of_any_node()).await;
+async fn look_up_address(client: &Client, node: NodeId) -> Result<PeerName, Failure> {
+    let awaited = format!("a member that knows the address of node {node}");
+    let members = with_wait_notice(&awaited, client.members_of_any_node()).await;
     let members =
         members.map_err(|error| Failure(format!("cannot find the address of node {node}: {error}")))?;
     let member = members.members.iter().find(|member| member.node == node);
     member.and_then(|member| member.address.clone()).ok_or_else(|| {
-        let known: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
+        let member_ids: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
         Failure(format!(
             "the address of node {node} is unknown, and the members are {}: pass its address as --node",
-            ids(&known)
+            ids(&member_ids)
         ))
     })
 }

@@ -11,7 +11,7 @@ use crate::output::{Failure, print_json};
 use crate::values;
 
 /// Maximum lifetime of a token, in seconds.
-const YEAR: u64 = 366 * 24 * 3600;
+const YEAR_SECONDS: u64 = 366 * 24 * 3600;
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Create, list and revoke join tokens.
@@ -34,7 +34,7 @@ enum Action {
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         uses: u32,
         /// Time until the token expires, at most `366d`.
-        #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, YEAR>, value_name = "TIME")]
+        #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, YEAR_SECONDS>, value_name = "TIME")]
         ttl: u64,
     },
     /// List the tokens, without their secrets.
@@ -77,10 +77,10 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
         }
         Action::List { json: true, .. } => print_json(&client.tokens().await?)?,
         Action::List { json: false, .. } => {
-            let all = client.tokens().await?;
+            let tokens = client.tokens().await?;
             println!("id        seconds left  uses left  nodes");
-            for TokenStatus { id, seconds_left, uses_left, admitted, .. } in all {
-                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", ids(&admitted));
+            for TokenStatus { id, seconds_left, uses_left, admitted: admitted_nodes, .. } in tokens {
+                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", ids(&admitted_nodes));
             }
         }
         Action::Revoke { id, .. } => {
@@ -89,14 +89,16 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
             let id =
                 id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
             println!("revoked token {id}");
-            let admitted = client
+            let admitted_nodes = client
                 .tokens()
                 .await?
                 .into_iter()
                 .filter(|token| token.id == id)
                 .flat_map(|token| token.admitted);
-            let admitted: Vec<_> = admitted.collect();
-            for join in client.pending_joins().await?.iter().filter(|join| admitted.contains(&join.node)) {
+            let admitted_nodes: Vec<_> = admitted_nodes.collect();
+            for join in
+                client.pending_joins().await?.iter().filter(|join| admitted_nodes.contains(&join.node))
+            {
                 eprintln!("{join}; to keep it out, run `member cancel {}`", join.node);
             }
         }
@@ -117,7 +119,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
 async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
     // A wrong path ends the command. Later, the files may be in the middle of their replacement.
     Authority::read(authority)?;
-    let mut reported = String::new();
+    let mut last_reported_error = String::new();
     loop {
         let attempt = async { client.sign_pending_joins(&Authority::read(authority)?).await };
         match attempt.await {
@@ -125,14 +127,14 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
                 println!("no joining node is waiting for a certificate")
             }
             Ok(nodes) => {
-                reported.clear();
+                last_reported_error.clear();
                 for node in nodes.iter() {
                     println!("signed the certificate of node {node}");
                 }
             }
             Err(error) if follows => {
-                if reported != error.to_string() {
-                    reported = error.to_string();
+                if last_reported_error != error.to_string() {
+                    last_reported_error = error.to_string();
                     eprintln!("cannot sign, retrying: {error}");
                 }
             }

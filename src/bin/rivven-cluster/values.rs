@@ -8,12 +8,12 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use rivven_cluster::config::{QuantityError, parse_duration, parse_size};
 
 /// Longest duration, in seconds. It is as good as for ever, and overflows no deadline.
-const TWO_CENTURIES: u64 = 200 * 365 * 86_400;
+const TWO_CENTURIES_SECONDS: u64 = 200 * 365 * 86_400;
 
 /// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text)
-        .map(|time| time.min(Duration::from_secs(TWO_CENTURIES)))
+        .map(|time| time.min(Duration::from_secs(TWO_CENTURIES_SECONDS)))
         .map_err(|error| error.to_string())
 }
 
@@ -48,8 +48,8 @@ pub fn long_time<T: TryFrom<u64>, const MIN: u64, const MAX: u64>(text: &str) ->
 
 /// Parses the lifetime of a certificate, in seconds.
 pub fn certificate_ttl(text: &str) -> Result<u64, String> {
-    const CENTURY: u64 = 100 * 366 * 86_400;
-    long_time::<u64, 1, CENTURY>(text)
+    const CENTURY_SECONDS: u64 = 100 * 366 * 86_400;
+    long_time::<u64, 1, CENTURY_SECONDS>(text)
 }
 
 /// Parses a size, as the file of a node does.
@@ -88,7 +88,7 @@ mod tests {
         assert!(
             ["0", "8d", "5ms", "1.5s", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)
         );
-        assert_eq!(duration("999999d"), Ok(Duration::from_secs(TWO_CENTURIES)));
+        assert_eq!(duration("999999d"), Ok(Duration::from_secs(TWO_CENTURIES_SECONDS)));
         assert!(duration("99999999999999999d").is_err());
         assert_eq!(["7", "2kB", "2 KiB", "1G"].map(size), [Ok(7), Ok(2000), Ok(2048), Ok(1 << 30)]);
         assert!(["1,5G", "GB", "1X", "99999999999T"].map(size).iter().all(Result::is_err));

@@ -2,7 +2,7 @@
 //!
 //! Most commands wait only for a quorum. The client retries silently, and a slow answer looks like a long poll or a held
 //! lock. So [`watch_quorum`] sends a linearizable read beside the command, and reports if that gets no answer. A command
-//! that also waits for something else wraps that wait in [`announced`].
+//! that also waits for something else wraps that wait in [`with_wait_notice`].
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,12 +21,12 @@ pub const NOTICE_AFTER: Duration = Duration::from_millis(1500);
 static LACKS_QUORUM: AtomicBool = AtomicBool::new(false);
 
 /// Runs `work`, and prints `waiting for {what}` if it takes long.
-pub async fn announced<T>(what: &str, work: impl Future<Output = T>) -> T {
+pub async fn with_wait_notice<T>(awaited: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     tokio::select! {
         biased;
         result = &mut work => return result,
-        () = sleep_in_steps(NOTICE_AFTER) => eprintln!("waiting for {what}"),
+        () = sleep_in_steps(NOTICE_AFTER) => eprintln!("waiting for {awaited}"),
     }
     work.await
 }
@@ -41,7 +41,7 @@ pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) 
     tokio::spawn(async move {
         // Most commands have ended by then, and cost no further request.
         sleep_in_steps(probe_delay).await;
-        let mut read = pin!(client.own_grants());
+        let mut probe = pin!(client.own_grants());
         let obstacle = async {
             let mut notice = pin!(sleep_in_steps(probe_delay * 2));
             tokio::select! {
@@ -53,11 +53,11 @@ pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) 
         // A refusal is an answer, too, and the command reports its own.
         tokio::select! {
             biased;
-            _ = &mut read => return,
+            _ = &mut probe => return,
             obstacle = obstacle => eprintln!("waiting for {obstacle}"),
         }
         LACKS_QUORUM.store(true, Ordering::Relaxed);
-        if read.await != Err(ClientError::Closed) {
+        if probe.await != Err(ClientError::Closed) {
             LACKS_QUORUM.store(false, Ordering::Relaxed);
         }
     });

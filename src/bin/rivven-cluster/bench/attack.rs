@@ -1,7 +1,7 @@
 //! Hostile load for `bench --under-attack`: unauthenticated peers and misbehaving clients.
 //!
 //! The attackers run in the client process and share the nodes' cores, so the measured slowdown includes their own
-//! work. Each node gets [`ATTACKERS`] of them, and each acts at most once per [`ACTION_INTERVAL`].
+//! work. Each node gets [`ATTACKERS_PER_NODE`] of them, and each acts at most once per [`ACTION_INTERVAL`].
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -19,17 +19,17 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
-use crate::cluster::{CLUSTER, Cluster};
+use crate::cluster::{CLUSTER_NAME, Cluster};
 use crate::output::Failure;
 
 /// Number of attackers for each node.
-const ATTACKERS: usize = 4;
+const ATTACKERS_PER_NODE: usize = 4;
 /// Minimum interval between two actions of an attacker.
 const ACTION_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of datagrams per action: 6,000 per second on all nodes together.
-const DATAGRAMS: usize = 10;
+const DATAGRAMS_PER_ACTION: usize = 10;
 /// Number of requests per action.
-const REQUESTS: u64 = 100;
+const REQUESTS_PER_ACTION: u64 = 100;
 
 /// Attack on the nodes during a measurement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -52,47 +52,48 @@ pub enum Attack {
 pub struct Attackers {
     /// A task ends with `None` if it cannot open its sockets.
     tasks: JoinSet<Option<()>>,
-    actions: Arc<AtomicU64>,
+    action_count: Arc<AtomicU64>,
 }
 
 impl Attackers {
     /// Starts the attack on all nodes.
     pub fn start(cluster: &Cluster, attack: Attack) -> Result<Attackers, Failure> {
         let (certificate, key) = cluster.client_files("attacker")?;
-        let identity = (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
-        let config = config(&cluster.directory().join("ca.pem"), identity)?;
+        let certificate_and_key =
+            (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
+        let config = config(&cluster.directory().join("ca.pem"), certificate_and_key)?;
         let mut tasks = JoinSet::new();
-        let actions = Arc::new(AtomicU64::new(0));
+        let action_count = Arc::new(AtomicU64::new(0));
         for address in cluster.addresses() {
-            for _ in 0..ATTACKERS {
+            for _ in 0..ATTACKERS_PER_NODE {
                 let attacker = Attacker {
                     address: address.parse()?,
                     config: config.clone(),
-                    actions: Arc::clone(&actions),
+                    action_count: Arc::clone(&action_count),
                 };
                 tasks.spawn(attacker.run(attack));
             }
         }
-        Ok(Attackers { tasks, actions })
+        Ok(Attackers { tasks, action_count })
     }
 
     /// Stops the attackers. Returns the number of their actions.
     pub async fn stop(mut self) -> u64 {
         self.tasks.shutdown().await;
-        self.actions.load(Ordering::Relaxed)
+        self.action_count.load(Ordering::Relaxed)
     }
 }
 
 /// Returns the configuration for connections with or without a certificate.
-fn config(authority: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, Failure> {
+fn config(ca_path: &Path, certificate_and_key: Option<(&Path, &Path)>) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(authority)?)?;
+    roots.add(CertificateDer::from_pem_file(ca_path)?)?;
     #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots);
-    let mut tls = match identity {
+    let mut tls = match certificate_and_key {
         None => tls.with_no_client_auth(),
         Some((certificate, key)) => tls.with_client_auth_cert(
             vec![CertificateDer::from_pem_file(certificate)?],
@@ -106,7 +107,7 @@ fn config(authority: &Path, identity: Option<(&Path, &Path)>) -> Result<ClientCo
 struct Attacker {
     address: SocketAddr,
     config: ClientConfig,
-    actions: Arc<AtomicU64>,
+    action_count: Arc<AtomicU64>,
 }
 
 impl Attacker {
@@ -118,10 +119,10 @@ impl Attacker {
         let mut ticker = interval(ACTION_INTERVAL);
         loop {
             ticker.tick().await;
-            self.actions.fetch_add(1, Ordering::Relaxed);
+            self.action_count.fetch_add(1, Ordering::Relaxed);
             if attack == Attack::Datagrams {
                 // A full buffer drops them.
-                for _ in 0..DATAGRAMS {
+                for _ in 0..DATAGRAMS_PER_ACTION {
                     let _ = socket.send_to(&[0xc3; 1200], self.address);
                 }
                 continue;
@@ -142,7 +143,7 @@ impl Attacker {
     }
 
     async fn dial(&self, endpoint: &Endpoint) -> Option<Connection> {
-        let connecting = endpoint.connect(self.address, &format!("{CLUSTER}.rivven")).ok()?;
+        let connecting = endpoint.connect(self.address, &format!("{CLUSTER_NAME}.rivven")).ok()?;
         timeout(Duration::from_secs(5), connecting).await.ok()?.ok()
     }
 
@@ -151,43 +152,43 @@ impl Attacker {
         let mut ticker = interval(ACTION_INTERVAL);
         loop {
             ticker.tick().await;
-            for _ in 0..REQUESTS {
-                let (mut send, _) = connection.open_bi().await.ok()?;
-                send.write_all(&[1]).await.ok()?;
-                self.actions.fetch_add(1, Ordering::Relaxed);
+            for _ in 0..REQUESTS_PER_ACTION {
+                let (mut send_stream, _) = connection.open_bi().await.ok()?;
+                send_stream.write_all(&[1]).await.ok()?;
+                self.action_count.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
 
     async fn trickle(&self, connection: &Connection) -> Option<()> {
-        let (mut send, _receive) = connection.open_bi().await.ok()?;
+        let (mut send_stream, _receive_stream) = connection.open_bi().await.ok()?;
         let frame = Frame::Request { id: 1, request: Request::Status }.encode().ok()?;
         for byte in frame.iter().cycle() {
-            send.write_all(&[*byte]).await.ok()?;
-            self.actions.fetch_add(1, Ordering::Relaxed);
+            send_stream.write_all(&[*byte]).await.ok()?;
+            self.action_count.fetch_add(1, Ordering::Relaxed);
             sleep(ACTION_INTERVAL).await;
         }
         None
     }
 
     async fn send_without_reading(&self, connection: &Connection) -> Option<()> {
-        let (mut send, _receive) = connection.open_bi().await.ok()?;
+        let (mut send_stream, _receive_stream) = connection.open_bi().await.ok()?;
         let mut ticker = interval(ACTION_INTERVAL);
         for id in 0.. {
-            if id % REQUESTS == 0 {
+            if id % REQUESTS_PER_ACTION == 0 {
                 ticker.tick().await;
             }
             let frame = Frame::Request { id, request: Request::Status }.encode().ok()?;
-            send.write_all(&frame).await.ok()?;
-            self.actions.fetch_add(1, Ordering::Relaxed);
+            send_stream.write_all(&frame).await.ok()?;
+            self.action_count.fetch_add(1, Ordering::Relaxed);
         }
         None
     }
 }
 
 async fn send_garbage(connection: &Connection) -> Option<()> {
-    let (mut send, _receive) = connection.open_bi().await.ok()?;
-    send.write_all(&[0xa5; 1000]).await.ok()?;
+    let (mut send_stream, _receive_stream) = connection.open_bi().await.ok()?;
+    send_stream.write_all(&[0xa5; 1000]).await.ok()?;
     let _ = timeout(Duration::from_secs(5), connection.closed()).await;
     connection.close(0_u32.into(), b"");
     Some(())

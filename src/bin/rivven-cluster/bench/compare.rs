@@ -13,7 +13,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::load::Workload;
-use super::measurement::{Bench, PARTITIONING, measure_disk};
+use super::measurement::{Bench, PARTITIONING_CONFIG, measure_disk};
 use super::options::Options;
 use super::report::{Disk, Row};
 use crate::cluster::Cluster;
@@ -21,7 +21,7 @@ use crate::output::Failure;
 
 /// Election timeouts for both builds. Their defaults may differ, and short timeouts cause spurious elections under
 /// load.
-const ELECTIONS: &str = "    election_timeout_min_ms: 500\n    election_timeout_max_ms: 1000\n";
+const ELECTION_CONFIG: &str = "    election_timeout_min_ms: 500\n    election_timeout_max_ms: 1000\n";
 
 /// Output of a comparison as JSON.
 #[derive(Debug, Serialize)]
@@ -29,13 +29,13 @@ struct Comparison {
     /// Path of the other build.
     against: String,
     turns: u32,
-    rows: Vec<Compared>,
+    rows: Vec<ComparedRow>,
     disk: Disk,
 }
 
 /// Comparison of one operation with one number of callers.
 #[derive(Debug, Serialize)]
-struct Compared {
+struct ComparedRow {
     op: String,
     clients: u64,
     /// Median rate of this build.
@@ -56,15 +56,15 @@ struct Spread {
     highest: f64,
 }
 
-/// Measures all rows on nodes of this build and of `program`, and prints them.
-pub async fn compare(program: &Path, directory: &Path, options: &Options) -> Result<(), Failure> {
-    let config = format!("{ELECTIONS}{PARTITIONING}");
+/// Measures all rows on nodes of this build and of `other_program`, and prints them.
+pub async fn compare(other_program: &Path, directory: &Path, options: &Options) -> Result<(), Failure> {
+    let config = format!("{ELECTION_CONFIG}{PARTITIONING_CONFIG}");
     let mut cluster = Cluster::start(directory, &config).await?;
-    let mut other = Cluster::start_program(program, directory, &config).await?;
+    let mut other_cluster = Cluster::start_program(other_program, directory, &config).await?;
     // The processes are stopped even after a failure.
-    let result = measure(&cluster, &other, program, options).await;
+    let result = measure(&cluster, &other_cluster, other_program, options).await;
     cluster.stop().await;
-    other.stop().await;
+    other_cluster.stop().await;
     let comparison = result?;
     if options.json {
         println!("{}", serde_json::to_string(&comparison)?);
@@ -76,13 +76,13 @@ pub async fn compare(program: &Path, directory: &Path, options: &Options) -> Res
 async fn measure(
     cluster: &Cluster,
     other: &Cluster,
-    program: &Path,
+    other_program: &Path,
     options: &Options,
 ) -> Result<Comparison, Failure> {
-    let blame_other = |failure: Failure| Failure(format!("{}: {failure}", program.display()));
+    let with_other_path = |failure: Failure| Failure(format!("{}: {failure}", other_program.display()));
     let mut bench = Bench::start(cluster, options).await?;
-    let mut other = Bench::start(other, options).await.map_err(blame_other)?;
-    let against = program.display().to_string();
+    let mut other = Bench::start(other, options).await.map_err(with_other_path)?;
+    let against = other_program.display().to_string();
     let disk = measure_disk(cluster).await?;
     if !options.json {
         println!("this build against {against}, in {} turns\n{disk}", options.turns);
@@ -98,40 +98,41 @@ async fn measure(
         for turn in 0..options.turns {
             let is_this_build_first = turn % 2 == 0;
             turns.push(if is_this_build_first {
-                let row = bench.row(workload, clients, timing).await?;
-                (row, other.row(workload, clients, timing).await.map_err(blame_other)?)
+                let row = bench.measure_row(workload, clients, timing).await?;
+                (row, other.measure_row(workload, clients, timing).await.map_err(with_other_path)?)
             } else {
-                let other_row = other.row(workload, clients, timing).await.map_err(blame_other)?;
-                (bench.row(workload, clients, timing).await?, other_row)
+                let other_row =
+                    other.measure_row(workload, clients, timing).await.map_err(with_other_path)?;
+                (bench.measure_row(workload, clients, timing).await?, other_row)
             });
         }
-        let compared = Compared::new(workload, clients, &turns);
+        let compared_row = ComparedRow::new(workload, clients, &turns);
         if !options.json {
-            println!("{compared}");
+            println!("{compared_row}");
         }
-        rows.push(compared);
+        rows.push(compared_row);
     }
     Ok(Comparison { against, turns: options.turns, rows, disk })
 }
 
-impl Compared {
+impl ComparedRow {
     /// Compares the two rows of each turn: the first one is that of this build.
-    fn new(workload: Workload, clients: u64, turns: &[(Row, Row)]) -> Compared {
-        let spread = |value: fn(&(Row, Row)) -> f64| Spread::of(turns.iter().map(value).collect());
-        Compared {
+    fn new(workload: Workload, clients: u64, turns: &[(Row, Row)]) -> ComparedRow {
+        let spread_of = |value: fn(&(Row, Row)) -> f64| Spread::of(turns.iter().map(value).collect());
+        ComparedRow {
             op: workload.to_string(),
             clients,
-            ops_s: spread(|(row, _)| row.ops_s).median,
-            other_ops_s: spread(|(_, other)| other.ops_s).median,
-            ratio: spread(|(row, other)| row.ops_s / other.ops_s),
-            cpu_ratio: spread(|(row, other)| row.cpu_s_per_op / other.cpu_s_per_op),
+            ops_s: spread_of(|(row, _)| row.ops_s).median,
+            other_ops_s: spread_of(|(_, other_row)| other_row.ops_s).median,
+            ratio: spread_of(|(row, other_row)| row.ops_s / other_row.ops_s),
+            cpu_ratio: spread_of(|(row, other_row)| row.cpu_s_per_op / other_row.cpu_s_per_op),
         }
     }
 }
 
-impl fmt::Display for Compared {
+impl fmt::Display for ComparedRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Compared { op, clients, ops_s, other_ops_s, ratio, cpu_ratio } = self;
+        let ComparedRow { op, clients, ops_s, other_ops_s, ratio, cpu_ratio } = self;
         let Spread { median, lowest, highest } = ratio;
         write!(
             f,
@@ -145,10 +146,10 @@ impl Spread {
     /// Returns the spread of at least one value.
     fn of(mut values: Vec<f64>) -> Spread {
         values.sort_by(f64::total_cmp);
-        let last = values.len() - 1;
+        let last_index = values.len() - 1;
         // The middle of an even number of values lies between two of them.
-        let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
-        Spread { median, lowest: values[0], highest: values[last] }
+        let median = f64::midpoint(values[last_index / 2], values[last_index.div_ceil(2)]);
+        Spread { median, lowest: values[0], highest: values[last_index] }
     }
 }
 
@@ -158,10 +159,10 @@ mod tests {
 
     #[test]
     fn the_median_is_the_middle_of_the_sorted_values() {
-        let spread = |median, lowest, highest| Spread { median, lowest, highest };
-        assert_eq!(Spread::of(vec![3.0]), spread(3.0, 3.0, 3.0));
-        assert_eq!(Spread::of(vec![9.0, 1.0, 2.0]), spread(2.0, 1.0, 9.0));
-        assert_eq!(Spread::of(vec![9.0, 1.0, 4.0, 2.0]), spread(3.0, 1.0, 9.0));
+        let spread_of = |median, lowest, highest| Spread { median, lowest, highest };
+        assert_eq!(Spread::of(vec![3.0]), spread_of(3.0, 3.0, 3.0));
+        assert_eq!(Spread::of(vec![9.0, 1.0, 2.0]), spread_of(2.0, 1.0, 9.0));
+        assert_eq!(Spread::of(vec![9.0, 1.0, 4.0, 2.0]), spread_of(3.0, 1.0, 9.0));
     }
 
     #[test]
@@ -184,10 +185,10 @@ mod tests {
         };
         // The machine is half as fast in the second turn.
         let turns = [(row(90.0, 2.0), row(100.0, 1.0)), (row(45.0, 4.0), row(50.0, 2.0))];
-        let compared = Compared::new(Workload::Write, 1, &turns);
-        assert_eq!((compared.ops_s, compared.other_ops_s), (67.5, 75.0));
-        assert_eq!(compared.ratio, Spread { median: 0.9, lowest: 0.9, highest: 0.9 });
-        assert_eq!(compared.cpu_ratio, Spread { median: 2.0, lowest: 2.0, highest: 2.0 });
-        assert_eq!(compared.to_string().split_whitespace().last(), Some("2.00"));
+        let compared_row = ComparedRow::new(Workload::Write, 1, &turns);
+        assert_eq!((compared_row.ops_s, compared_row.other_ops_s), (67.5, 75.0));
+        assert_eq!(compared_row.ratio, Spread { median: 0.9, lowest: 0.9, highest: 0.9 });
+        assert_eq!(compared_row.cpu_ratio, Spread { median: 2.0, lowest: 2.0, highest: 2.0 });
+        assert_eq!(compared_row.to_string().split_whitespace().last(), Some("2.00"));
     }
 }

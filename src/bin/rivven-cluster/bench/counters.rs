@@ -21,10 +21,10 @@ pub struct Perf {
 
 impl Perf {
     /// Starts counting in all threads of these processes.
-    pub async fn start(processes: &[u32]) -> Result<Perf, Failure> {
-        let processes: Vec<String> = processes.iter().map(u32::to_string).collect();
+    pub async fn start(process_ids: &[u32]) -> Result<Perf, Failure> {
+        let process_ids: Vec<String> = process_ids.iter().map(u32::to_string).collect();
         let mut child = Command::new("perf")
-            .args(["stat", "-x,", "-e", &EVENTS.join(","), "-p", &processes.join(","), "--", "cat"])
+            .args(["stat", "-x,", "-e", &EVENTS.join(","), "-p", &process_ids.join(","), "--", "cat"])
             .env("LC_ALL", "C")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -47,17 +47,17 @@ impl Perf {
         // The end of its input ends `cat`, and perf then prints its report.
         drop(self.child.stdin.take());
         let output = self.child.wait_with_output().await?;
-        parse_events(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| failed("perf", &output))
+        parse_events(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| tool_failure("perf", &output))
     }
 }
 
 /// Parses the CSV of `perf stat`, whose lines begin with a count, its unit and the name of the event.
 fn parse_events(report: &str) -> Option<[u64; 4]> {
-    let count = |event| {
+    let count_of = |event| {
         let line = report.lines().find(|line| line.split(',').nth(2) == Some(event))?;
         line.split(',').next()?.parse().ok()
     };
-    EVENTS.into_iter().map(count).collect::<Option<Vec<u64>>>()?.try_into().ok()
+    EVENTS.into_iter().map(count_of).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
 /// Controls processes that run under callgrind.
@@ -67,25 +67,30 @@ pub struct Callgrind {
 
 impl Callgrind {
     pub async fn new(directory: &Path) -> Result<Callgrind, Failure> {
-        run("valgrind", &["--version".into()]).await?;
+        run_tool("valgrind", &["--version".into()]).await?;
         Ok(Callgrind { profile_dir: tempfile::Builder::new().prefix("rivven-").tempdir_in(directory)? })
     }
 
     /// Returns the words in front of the command line of such a process.
     pub fn wrapper(&self) -> Vec<OsString> {
         // Without this variable, a node would execute itself again, outside of Valgrind.
-        let words = "env MIMALLOC_PURGE_DELAY=10000 valgrind --quiet --tool=callgrind --instr-atstart=no \
+        let command_words = "env MIMALLOC_PURGE_DELAY=10000 valgrind --quiet --tool=callgrind --instr-atstart=no \
                      --compress-strings=no";
-        let files = [self.option("--callgrind-out-file=", "%p"), self.option("--vgdb-prefix=", "vgdb")];
-        words.split(' ').map(OsString::from).chain(files).collect()
+        let file_options =
+            [self.path_option("--callgrind-out-file=", "%p"), self.path_option("--vgdb-prefix=", "vgdb")];
+        command_words.split(' ').map(OsString::from).chain(file_options).collect()
     }
 
     /// Sends a monitor command to each process.
-    pub async fn send(&self, processes: &[u32], command: &str) -> Result<(), Failure> {
-        for process in processes {
-            run(
+    pub async fn send(&self, process_ids: &[u32], command: &str) -> Result<(), Failure> {
+        for process_id in process_ids {
+            run_tool(
                 "vgdb",
-                &[self.option("--vgdb-prefix=", "vgdb"), format!("--pid={process}").into(), command.into()],
+                &[
+                    self.path_option("--vgdb-prefix=", "vgdb"),
+                    format!("--pid={process_id}").into(),
+                    command.into(),
+                ],
             )
             .await?;
         }
@@ -93,14 +98,14 @@ impl Callgrind {
     }
 
     /// Returns the instructions and the allocations since the command `zero`.
-    pub async fn dump(&self, processes: &[u32]) -> Result<[u64; 2], Failure> {
-        self.send(processes, "dump").await?;
+    pub async fn dump(&self, process_ids: &[u32]) -> Result<[u64; 2], Failure> {
+        self.send(process_ids, "dump").await?;
         let mut profiles = String::new();
         for entry in fs::read_dir(self.profile_dir.path())? {
             let entry = entry?;
-            if processes
+            if process_ids
                 .iter()
-                .any(|process| entry.file_name().to_string_lossy().starts_with(&format!("{process}.")))
+                .any(|process_id| entry.file_name().to_string_lossy().starts_with(&format!("{process_id}.")))
             {
                 profiles += &String::from_utf8_lossy(&fs::read(entry.path())?);
                 fs::remove_file(entry.path())?;
@@ -110,14 +115,15 @@ impl Callgrind {
     }
 
     /// Returns an option whose value is a path in the directory of the profiles.
-    fn option(&self, option: &str, name: &str) -> OsString {
+    fn path_option(&self, option: &str, name: &str) -> OsString {
         [option.as_ref(), self.profile_dir.path().join(name).as_os_str()].into_iter().collect()
     }
 }
 
 /// Sums up the instructions and the allocations in profiles of callgrind's format.
 fn parse_totals(profiles: &str) -> [u64; 2] {
-    let number = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
+    let leading_number =
+        |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
     let is_mimalloc = |function: &str| function.trim_start_matches('_').starts_with("mi_");
     let mut instructions = 0;
     let mut allocations = 0;
@@ -129,24 +135,24 @@ fn parse_totals(profiles: &str) -> [u64; 2] {
         } else if let Some(function) = line.strip_prefix("cfn=") {
             callee = function;
         } else if let Some(count) = line.strip_prefix("totals:") {
-            instructions += number(count);
+            instructions += leading_number(count);
         } else if let Some(count) = line.strip_prefix("calls=") {
             // The entry points of mimalloc differ between its versions, and call each other.
             if is_mimalloc(callee) && callee.contains("alloc") && !is_mimalloc(caller) {
-                allocations += number(count);
+                allocations += leading_number(count);
             }
         }
     }
     [instructions, allocations]
 }
 
-async fn run(program: &str, arguments: &[OsString]) -> Result<(), Failure> {
+async fn run_tool(program: &str, arguments: &[OsString]) -> Result<(), Failure> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
     let output = output.map_err(|error| Failure(format!("cannot start {program}: {error}")))?;
-    if output.status.success() { Ok(()) } else { Err(failed(program, &output)) }
+    if output.status.success() { Ok(()) } else { Err(tool_failure(program, &output)) }
 }
 
-fn failed(program: &str, output: &Output) -> Failure {
+fn tool_failure(program: &str, output: &Output) -> Failure {
     let text = String::from_utf8_lossy(&output.stderr);
     let words: Vec<&str> = text.split_whitespace().take(40).collect();
     Failure(format!("{program} failed: {}", words.join(" ")))

@@ -29,7 +29,7 @@ use crate::cluster::Cluster;
 use crate::output::Failure;
 
 /// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
-const KEYS: u64 = 100;
+const KEY_COUNT: u64 = 100;
 /// Configuration without snapshots, which would fall into one run and not into the next.
 const NO_SNAPSHOTS: &str = "    snapshot_bytes: 1073741824\n";
 /// Configuration with partitions, but without the scrub, for the same reason.
@@ -69,23 +69,23 @@ struct Tools {
     callgrind: Option<Callgrind>,
 }
 
-/// Counts all rows on nodes of this build, and of `other` if there is one, and prints them.
-pub async fn count(other: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
+/// Counts all rows on nodes of this build, and of `other_program` if there is one, and prints them.
+pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
     let tools = Tools::find(directory).await?;
-    let other_counts = match other {
-        Some(other) => tools
-            .count(other, directory, options)
+    let other_counts = match other_program {
+        Some(other_program) => tools
+            .count(other_program, directory, options)
             .await
-            .map_err(|failure| Failure(format!("{}: {failure}", other.display())))?,
+            .map_err(|failure| Failure(format!("{}: {failure}", other_program.display())))?,
         None => Vec::new(),
     };
-    let own = tools.count(&std::env::current_exe()?, directory, options).await?;
+    let own_counts = tools.count(&std::env::current_exe()?, directory, options).await?;
     let mut rows = Vec::new();
     for (index, (workload, clients)) in options.rows().into_iter().enumerate() {
         rows.push(Row {
             op: workload.to_string(),
             clients,
-            counts: own[index],
+            counts: own_counts[index],
             other_counts: other_counts.get(index).copied(),
         });
     }
@@ -103,18 +103,18 @@ pub async fn count(other: Option<&Path>, directory: &Path, options: &Options) ->
 
 impl Tools {
     async fn find(directory: &Path) -> Result<Tools, Failure> {
-        let perf = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
-        if let Err(failure) = &perf {
+        let perf_trial = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
+        if let Err(failure) = &perf_trial {
             eprintln!("warning: {failure}; to count events in the kernel, install perf and run as root");
         }
         let callgrind = Callgrind::new(directory).await;
         if let Err(failure) = &callgrind {
             eprintln!("warning: {failure}; to count instructions and allocations, install Valgrind");
         }
-        if perf.is_err() && callgrind.is_err() {
+        if perf_trial.is_err() && callgrind.is_err() {
             return Err(Failure("--counts needs perf or Valgrind".to_owned()));
         }
-        Ok(Tools { has_perf: perf.is_ok(), callgrind: callgrind.ok() })
+        Ok(Tools { has_perf: perf_trial.is_ok(), callgrind: callgrind.ok() })
     }
 
     async fn count(
@@ -133,13 +133,13 @@ impl Tools {
             passes.push(Some(callgrind));
         }
         for callgrind in passes {
-            let (wrapper, timers) = match callgrind {
+            let (wrapper, timer_config) = match callgrind {
                 Some(callgrind) => (callgrind.wrapper(), SLOW_TIMERS),
                 None => (Vec::new(), ""),
             };
             // The metrics use TCP, so they can have the port of the node.
             let config = |address: &PeerName| {
-                format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
+                format!("{timer_config}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
             };
             let mut cluster = Cluster::start_under(wrapper, program, directory, &config).await?;
             // The processes are stopped even after a failure.
@@ -159,21 +159,22 @@ async fn count_rows(
     rows: &mut [Counts],
 ) -> Result<(), Failure> {
     cluster.wait_for_leader().await?;
-    let processes = cluster.processes();
+    let process_ids = cluster.processes();
     if let Some(callgrind) = callgrind {
-        callgrind.send(&processes, "instrumentation on").await?;
+        callgrind.send(&process_ids, "instrumentation on").await?;
     }
     for ((workload, clients), counts) in options.rows().into_iter().zip(rows) {
         // The keep-alive packets of unused connections would count as work.
-        let mut load = connect(cluster, options.connections.min(usize::try_from(clients)?), KEYS).await?;
+        let mut load =
+            connect(cluster, options.connections.min(usize::try_from(clients)?), KEY_COUNT).await?;
         if let Some(callgrind) = callgrind {
             let warm_up_millis = ROW_MILLIS / 4;
             run_bursts(&mut load, workload, clients, warm_up_millis).await?;
-            callgrind.send(&processes, "zero").await?;
+            callgrind.send(&process_ids, "zero").await?;
             let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
             // A binary without symbols seems to allocate nothing.
             let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operations));
-            let [instructions, allocations] = callgrind.dump(&processes).await?;
+            let [instructions, allocations] = callgrind.dump(&process_ids).await?;
             counts.instructions = per_operation(instructions);
             counts.allocations = per_operation(allocations);
         } else {
@@ -181,7 +182,7 @@ async fn count_rows(
             let operations = (5000 + 400 * clients).min(150_000);
             let warm_up_operations = operations / 8;
             load.run(workload, clients, Plan::Requests(warm_up_operations)).await?;
-            let perf = Perf::start(&processes).await?;
+            let perf = Perf::start(&process_ids).await?;
             load.run(workload, clients, Plan::Requests(operations)).await?;
             let per_operation = |count| Some(to_float(count) / to_float(operations));
             let [system_calls, context_switches, datagrams, page_faults] = perf.stop().await?;
@@ -195,17 +196,22 @@ async fn count_rows(
 }
 
 /// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
-async fn run_bursts(load: &mut Load, workload: Workload, clients: u64, millis: u64) -> Result<u64, Failure> {
+async fn run_bursts(
+    load: &mut Load,
+    workload: Workload,
+    clients: u64,
+    duration_ms: u64,
+) -> Result<u64, Failure> {
     // A burst takes longer with more clients.
-    let period = 80 + clients;
-    let bursts = millis.div_ceil(period);
-    let mut schedule = tokio::time::interval(Duration::from_millis(period));
+    let period_ms = 80 + clients;
+    let burst_count = duration_ms.div_ceil(period_ms);
+    let mut schedule = tokio::time::interval(Duration::from_millis(period_ms));
     schedule.tick().await;
-    for _ in 0..bursts {
+    for _ in 0..burst_count {
         load.run(workload, clients, Plan::Requests(clients)).await?;
         schedule.tick().await;
     }
-    Ok(bursts * clients)
+    Ok(burst_count * clients)
 }
 
 impl Counts {
@@ -223,20 +229,20 @@ impl Counts {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cell = |value: Option<f64>| match value {
+        let format_cell = |value: Option<f64>| match value {
             Some(value) if value < 1000.0 => format!("{value:>14.3}"),
             Some(value) => format!("{value:>14.0}"),
             None => format!("{:>14}", "-"),
         };
-        let own = self.counts.columns();
-        writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own.map(cell).concat())?;
+        let own_value = self.counts.columns();
+        writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own_value.map(format_cell).concat())?;
         let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
-        let ratio = |own: Option<f64>, other: Option<f64>| {
-            let ratio = own? / other?;
+        let ratio = |own_value: Option<f64>, other: Option<f64>| {
+            let ratio = own_value? / other?;
             ratio.is_finite().then_some(ratio)
         };
-        let ratios = own.into_iter().zip(other).map(|(own, other)| ratio(own, other));
-        writeln!(f, "{:<20}{}", "  other build", other.map(cell).concat())?;
-        writeln!(f, "{:<20}{}", "  ratio", ratios.map(cell).collect::<String>())
+        let ratios = own_value.into_iter().zip(other).map(|(own_value, other)| ratio(own_value, other));
+        writeln!(f, "{:<20}{}", "  other build", other.map(format_cell).concat())?;
+        writeln!(f, "{:<20}{}", "  ratio", ratios.map(format_cell).collect::<String>())
     }
 }

@@ -24,7 +24,7 @@ use super::pace::{Pacer, Plan};
 use crate::output::Failure;
 
 /// Number of records in a topic that consumers read. They fit into the memory that a node has for recent records.
-const RECORDS: u64 = 100_000;
+const RECORD_COUNT: u64 = 100_000;
 /// Size of a value in bytes.
 const VALUE_BYTES: usize = 256;
 /// Number of callers that write the keys and the records to be read.
@@ -63,9 +63,9 @@ pub struct Load {
     producers: SortedMap<Workload, Vec<Arc<Producer>>>,
     entropy: Seed,
     /// Number of runs so far, which gives each its own random streams.
-    runs: u64,
+    run_count: u64,
     /// Number of keys.
-    keys: u64,
+    key_count: u64,
 }
 
 /// Operations that all callers completed.
@@ -87,18 +87,19 @@ impl Tally {
     }
 
     /// Adds a request that was answered just now. Returns the current time.
-    fn add(&self, began: Instant, operations: u64) -> Result<Instant, Failure> {
-        let answered = Instant::now();
+    fn record_request(&self, sent_at: Instant, operations: u64) -> Result<Instant, Failure> {
+        let answered_at = Instant::now();
         let mut completed = lock(&self.0);
-        completed.latencies.record(u64::try_from((answered - began).as_micros())?)?;
+        completed.latencies.record(u64::try_from((answered_at - sent_at).as_micros())?)?;
         completed.operations += operations;
-        Ok(answered)
+        Ok(answered_at)
     }
 
     /// Returns the sums, once all callers have ended.
     fn finish(self) -> Result<Completed, Failure> {
-        let all = Arc::into_inner(self.0).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
-        Ok(unpoisoned(all.into_inner()))
+        let completed_mutex =
+            Arc::into_inner(self.0).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
+        Ok(unpoisoned(completed_mutex.into_inner()))
     }
 }
 
@@ -109,22 +110,22 @@ pub struct Measured {
 }
 
 impl Load {
-    pub fn new(connections: Vec<Client>, keys: u64) -> Result<Load, Failure> {
+    pub fn new(connections: Vec<Client>, key_count: u64) -> Result<Load, Failure> {
         let managers = Vec::new();
         let producers = SortedMap::new();
-        Ok(Load { connections, managers, producers, entropy: system_entropy()?, runs: 0, keys })
+        Ok(Load { connections, managers, producers, entropy: system_entropy()?, run_count: 0, key_count })
     }
 
     /// Writes every key once.
     pub async fn fill(&self) -> Result<(), Failure> {
         let mut callers = JoinSet::new();
-        let keys = self.keys;
-        for number in 0..PRELOAD_CALLERS {
-            let client = item_for_caller(&self.connections, number)?;
-            let mut rng = self.entropy.stream("fill", number);
+        let key_count = self.key_count;
+        for caller_index in 0..PRELOAD_CALLERS {
+            let client = item_for_caller(&self.connections, caller_index)?;
+            let mut rng = self.entropy.stream("fill", caller_index);
             callers.spawn(async move {
-                for key in (number..keys).step_by(usize::try_from(PRELOAD_CALLERS)?) {
-                    write(&client, key, &mut rng).await?;
+                for key_index in (caller_index..key_count).step_by(usize::try_from(PRELOAD_CALLERS)?) {
+                    write(&client, key_index, &mut rng).await?;
                 }
                 Ok::<(), Failure>(())
             });
@@ -135,20 +136,20 @@ impl Load {
     /// Runs `clients` callers. The first run with a topic creates it before the callers start.
     pub async fn run(&mut self, workload: Workload, clients: u64, plan: Plan) -> Result<Measured, Failure> {
         self.prepare(workload).await?;
-        self.runs += 1;
+        self.run_count += 1;
         let pacer = Pacer::start(plan);
         let mut callers = JoinSet::new();
         let tally = Tally::new()?;
-        for number in 0..clients {
+        for caller_index in 0..clients {
             let pacer = Arc::clone(&pacer);
             let tally = tally.clone();
-            let rng = self.entropy.child("run", self.runs).stream("caller", number);
+            let rng = self.entropy.child("run", self.run_count).stream("caller", caller_index);
             match workload {
                 Workload::Write | Workload::Read => {
-                    callers.spawn(call(
-                        item_for_caller(&self.connections, number)?,
+                    callers.spawn(run_key_caller(
+                        item_for_caller(&self.connections, caller_index)?,
                         workload,
-                        self.keys,
+                        self.key_count,
                         rng,
                         pacer,
                         tally,
@@ -157,7 +158,7 @@ impl Load {
                 Workload::Produce { partitions } => {
                     let producers = self.producers.get(&workload).map(Vec::as_slice).unwrap_or_default();
                     callers.spawn(produce(
-                        item_for_caller(producers, number)?,
+                        item_for_caller(producers, caller_index)?,
                         partitions,
                         rng,
                         pacer,
@@ -165,8 +166,8 @@ impl Load {
                     ));
                 }
                 Workload::Consume { partitions } => {
-                    let manager = item_for_caller(&self.managers, number)?;
-                    callers.spawn(consume(manager, topic(workload), partitions, number, pacer, tally));
+                    let manager = item_for_caller(&self.managers, caller_index)?;
+                    callers.spawn(consume(manager, topic(workload), partitions, caller_index, pacer, tally));
                 }
             }
         }
@@ -226,23 +227,23 @@ async fn finish(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure
 }
 
 /// Runs one caller, which has one operation in flight at a time.
-async fn call(
+async fn run_key_caller(
     client: Client,
     workload: Workload,
-    keys: u64,
+    key_count: u64,
     mut rng: Stream,
     pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let mut now = Instant::now();
-    while let Some(began) = pacer.next(now).await? {
-        let key = rng.below(keys);
+    while let Some(sent_at) = pacer.next(now).await? {
+        let key_index = rng.below(key_count);
         if workload == Workload::Write {
-            write(&client, key, &mut rng).await?;
+            write(&client, key_index, &mut rng).await?;
         } else {
-            read(&client, key).await?;
+            read(&client, key_index).await?;
         }
-        now = tally.add(began, 1)?;
+        now = tally.record_request(sent_at, 1)?;
     }
     Ok(())
 }
@@ -250,16 +251,16 @@ async fn call(
 /// Runs one caller, which sends one record at a time, each to a random partition.
 async fn produce(
     producer: Arc<Producer>,
-    partitions: u32,
+    partition_count: u32,
     mut rng: Stream,
     pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let mut now = Instant::now();
-    while let Some(began) = pacer.next(now).await? {
-        let partition = rng.below(partitions.into());
+    while let Some(sent_at) = pacer.next(now).await? {
+        let partition = rng.below(partition_count.into());
         send(&producer, partition, &mut rng).await?;
-        now = tally.add(began, 1)?;
+        now = tally.record_request(sent_at, 1)?;
     }
     Ok(())
 }
@@ -270,27 +271,27 @@ async fn produce(
 async fn consume(
     manager: Arc<PartitionManager>,
     topic: String,
-    partitions: u32,
-    number: u64,
+    partition_count: u32,
+    caller_index: u64,
     pacer: Arc<Pacer>,
     tally: Tally,
 ) -> Result<(), Failure> {
-    let partitions = u64::from(partitions);
-    let mut partition = number % partitions;
+    let partition_count = u64::from(partition_count);
+    let mut partition = caller_index % partition_count;
     loop {
         let start = StartAt::Offset(Offset::default());
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
-        let mut remaining = (RECORDS - partition).div_ceil(partitions);
-        let mut began = Instant::now();
-        while remaining > 0 {
+        let mut remaining_records = (RECORD_COUNT - partition).div_ceil(partition_count);
+        let mut sent_at = Instant::now();
+        while remaining_records > 0 {
             if pacer.next(Instant::now()).await?.is_none() {
                 return Ok(());
             }
             match consumer.next().await {
                 Ok(records) => {
-                    let count = u64::try_from(records.len())?;
-                    began = tally.add(began, count)?;
-                    remaining = remaining.saturating_sub(count);
+                    let record_count = u64::try_from(records.len())?;
+                    sent_at = tally.record_request(sent_at, record_count)?;
+                    remaining_records = remaining_records.saturating_sub(record_count);
                 }
                 // With very many consumers, a node may have no memory for an answer for this long. The latency of the
                 // poll includes all attempts.
@@ -298,20 +299,24 @@ async fn consume(
                 Err(error) => return Err(error.into()),
             }
         }
-        partition = (partition + 1) % partitions;
+        partition = (partition + 1) % partition_count;
     }
 }
 
 /// Writes the records that consumers read, evenly to all partitions. Each of [`PRELOAD_CALLERS`] callers has one record in
 /// flight, as in a row of `produce`, so the batches are like those of that row.
-async fn write_records(producers: &[Arc<Producer>], partitions: u32, entropy: Seed) -> Result<(), Failure> {
+async fn write_records(
+    producers: &[Arc<Producer>],
+    partition_count: u32,
+    entropy: Seed,
+) -> Result<(), Failure> {
     let mut callers = JoinSet::new();
-    for number in 0..PRELOAD_CALLERS {
-        let producer = item_for_caller(producers, number)?;
-        let mut rng = entropy.stream("records", number);
+    for caller_index in 0..PRELOAD_CALLERS {
+        let producer = item_for_caller(producers, caller_index)?;
+        let mut rng = entropy.stream("records", caller_index);
         callers.spawn(async move {
-            for record in (number..RECORDS).step_by(usize::try_from(PRELOAD_CALLERS)?) {
-                send(&producer, record % u64::from(partitions), &mut rng).await?;
+            for record_index in (caller_index..RECORD_COUNT).step_by(usize::try_from(PRELOAD_CALLERS)?) {
+                send(&producer, record_index % u64::from(partition_count), &mut rng).await?;
             }
             Ok::<(), Failure>(())
         });
@@ -325,16 +330,16 @@ async fn send(producer: &Producer, partition: u64, rng: &mut Stream) -> Result<(
     Ok(())
 }
 
-async fn write(client: &Client, key: u64, rng: &mut Stream) -> Result<(), Failure> {
-    let command = Command::Put { key: name(key), value: value(rng) };
+async fn write(client: &Client, key_index: u64, rng: &mut Stream) -> Result<(), Failure> {
+    let command = Command::Put { key: key_name(key_index), value: value(rng) };
     client.propose(command.encode()).await?;
     Ok(())
 }
 
-async fn read(client: &Client, key: u64) -> Result<(), Failure> {
-    match client.get(name(key)).await? {
+async fn read(client: &Client, key_index: u64) -> Result<(), Failure> {
+    match client.get(key_name(key_index)).await? {
         Some(_) => Ok(()),
-        None => Err(Failure(format!("key {key} was written, but is missing"))),
+        None => Err(Failure(format!("key {key_index} was written, but is missing"))),
     }
 }
 
@@ -345,6 +350,6 @@ fn value(rng: &mut Stream) -> Bytes {
     value.into()
 }
 
-fn name(key: u64) -> Bytes {
-    Bytes::from(format!("key-{key:05}"))
+fn key_name(key_index: u64) -> Bytes {
+    Bytes::from(format!("key-{key_index:05}"))
 }

@@ -11,7 +11,7 @@ use super::report::Disk;
 use crate::output::Failure;
 
 /// Number of concurrent writers, which is the number of nodes.
-const WRITERS: u32 = 3;
+const WRITER_COUNT: u32 = 3;
 /// Size of one write in bytes.
 const BLOCK_BYTES: usize = 4096;
 /// Size in bytes of the part of each file that is overwritten.
@@ -23,16 +23,16 @@ const USER_TIME_FIELD: usize = 11;
 const SYSTEM_TIME_FIELD: usize = 12;
 
 /// Returns the CPU time that some processes have used, in seconds, with all their threads.
-pub fn cpu_of(processes: &[u32]) -> Result<f64, Failure> {
-    processes.iter().map(|process| cpu(&format!("/proc/{process}/stat"))).sum()
+pub fn cpu_seconds_of(process_ids: &[u32]) -> Result<f64, Failure> {
+    process_ids.iter().map(|process| read_cpu_seconds(&format!("/proc/{process}/stat"))).sum()
 }
 
 /// Returns the CPU time that this process has used, in seconds.
-pub fn own_cpu() -> Result<f64, Failure> {
-    cpu("/proc/self/stat")
+pub fn own_cpu_seconds() -> Result<f64, Failure> {
+    read_cpu_seconds("/proc/self/stat")
 }
 
-fn cpu(path: &str) -> Result<f64, Failure> {
+fn read_cpu_seconds(path: &str) -> Result<f64, Failure> {
     let stat = fs::read_to_string(path).map_err(|error| Failure(format!("{path}: {error}")))?;
     // The program name, in parentheses, may contain any characters.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
@@ -45,25 +45,25 @@ fn cpu(path: &str) -> Result<f64, Failure> {
 
 /// Measures the disk under `directory`.
 pub fn measure_disk(directory: &Path, duration: Duration) -> Result<Disk, Failure> {
-    let writers: Vec<_> = (0..WRITERS)
-        .map(|number| {
-            let path = directory.join(format!("probe-{number}"));
+    let writers: Vec<_> = (0..WRITER_COUNT)
+        .map(|writer_index| {
+            let path = directory.join(format!("probe-{writer_index}"));
             thread::spawn(move || overwrite_blocks(&path, duration))
         })
         .collect();
-    let mut all = new_histogram()?;
+    let mut all_latencies = new_histogram()?;
     for writer in writers {
         let latencies =
             writer.join().map_err(|_| Failure("a thread that measures the disk panicked".to_owned()))??;
-        all.add(latencies)?;
+        all_latencies.add(latencies)?;
     }
-    Ok(Disk { p50_us: all.value_at_quantile(0.5), p99_us: all.value_at_quantile(0.99) })
+    Ok(Disk { p50_us: all_latencies.value_at_quantile(0.5), p99_us: all_latencies.value_at_quantile(0.99) })
 }
 
 fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let file = fs::File::options().write(true).create(true).truncate(true).open(path)?;
     let block = [0x5a; BLOCK_BYTES];
-    let step = u64::try_from(BLOCK_BYTES)?;
+    let block_bytes = u64::try_from(BLOCK_BYTES)?;
     for offset in (0..SPAN_BYTES).step_by(BLOCK_BYTES) {
         file.write_all_at(&block, offset)?;
     }
@@ -72,10 +72,10 @@ fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, F
     let mut offset = 0;
     let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
-        let began = Instant::now();
+        let write_began_at = Instant::now();
         write_and_sync(&file, offset, &block)?;
-        latencies.record(u64::try_from(began.elapsed().as_micros())?)?;
-        offset = (offset + step) % SPAN_BYTES;
+        latencies.record(u64::try_from(write_began_at.elapsed().as_micros())?)?;
+        offset = (offset + block_bytes) % SPAN_BYTES;
     }
     fs::remove_file(path)?;
     Ok(latencies)

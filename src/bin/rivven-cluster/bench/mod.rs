@@ -27,7 +27,7 @@ use rivven_cluster::access::{Access, Grant, Resource};
 use rivven_cluster::node::Caller;
 
 use self::attack::Attackers;
-use self::measurement::{Bench, PARTITIONING, measure_disk};
+use self::measurement::{Bench, PARTITIONING_CONFIG, measure_disk};
 use self::options::Operation;
 pub use self::options::Options;
 use self::report::{Baseline, Report, Row};
@@ -35,7 +35,7 @@ use crate::cluster::Cluster;
 use crate::output::Failure;
 
 /// Configuration of a memory budget of 1 GiB. Releases before 0.1.3 always have these sizes.
-const MEMORY: &str = "  memory_bytes: 1073741824\n";
+const MEMORY_CONFIG: &str = "  memory_bytes: 1073741824\n";
 
 /// Configuration that disables the recorder.
 const NO_RECORDER: &str = "  recorder: {enabled: false}\n";
@@ -54,35 +54,37 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
                 .to_owned(),
         ));
     }
-    if options.pause_ms.is_some_and(|pause| pause >= options.seconds * 1000) {
+    if options.pause_ms.is_some_and(|pause_ms| pause_ms >= options.seconds * 1000) {
         return Err(Failure(
             "the pause leaves no time to measure; lower --pause-ms or raise --seconds".to_owned(),
         ));
     }
     if cfg!(debug_assertions) {
-        eprintln!("{}", crate::output::DEBUG_BUILD);
+        eprintln!("{}", crate::output::DEBUG_BUILD_NOTE);
     }
     // A name without a directory would be searched in PATH.
-    let find = |program: &PathBuf| {
+    let canonicalize = |program: &PathBuf| {
         program.canonicalize().map_err(|error| Failure(format!("cannot find {}: {error}", program.display())))
     };
-    let against = options.against.as_ref().map(find).transpose()?;
+    let other_program = options.against.as_ref().map(canonicalize).transpose()?;
     if options.counts {
-        return counts::count(against.as_deref(), &directory, options).await;
+        return counts::count(other_program.as_deref(), &directory, options).await;
     }
-    if let Some(program) = &against {
+    if let Some(program) = &other_program {
         return compare::compare(program, &directory, options).await;
     }
-    let mut cluster = Cluster::start(&directory, &format!("{PARTITIONING}{MEMORY}")).await?;
-    let mut unrecorded = None;
+    let mut cluster = Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}")).await?;
+    let mut unrecorded_cluster = None;
     if options.recorder_cost {
-        unrecorded = Some(Cluster::start(&directory, &format!("{PARTITIONING}{MEMORY}{NO_RECORDER}")).await?);
+        unrecorded_cluster = Some(
+            Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}{NO_RECORDER}")).await?,
+        );
     }
     // The processes are stopped even after a failure.
-    let result = measure(&cluster, unrecorded.as_ref(), options).await;
+    let result = measure(&cluster, unrecorded_cluster.as_ref(), options).await;
     cluster.stop().await;
-    if let Some(unrecorded) = &mut unrecorded {
-        unrecorded.stop().await;
+    if let Some(unrecorded_cluster) = &mut unrecorded_cluster {
+        unrecorded_cluster.stop().await;
     }
     let report = result?;
     if options.json {
@@ -95,51 +97,60 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
 
 async fn measure(
     cluster: &Cluster,
-    unrecorded: Option<&Cluster>,
+    unrecorded_cluster: Option<&Cluster>,
     options: &Options,
 ) -> Result<Report, Failure> {
     let mut bench = Bench::start(cluster, options).await?;
-    let mut other = match unrecorded {
-        Some(unrecorded) => Some(Bench::start(unrecorded, options).await?),
+    let mut unrecorded_bench = match unrecorded_cluster {
+        Some(unrecorded_cluster) => Some(Bench::start(unrecorded_cluster, options).await?),
         None => None,
     };
     let disk = measure_disk(cluster).await?;
     let mut rows = Vec::new();
     let timing = options.timing();
     for (workload, clients) in options.rows() {
-        if let Some(other) = &mut other {
-            let before = other.row(workload, clients, timing).await?;
-            let row = bench.row(workload, clients, timing).await?;
-            let after = other.row(workload, clients, timing).await?;
-            rows.extend(with_baseline(before, row, after, |share| Baseline::Unrecorded { share }));
+        if let Some(unrecorded_bench) = &mut unrecorded_bench {
+            let row_before = unrecorded_bench.measure_row(workload, clients, timing).await?;
+            let row = bench.measure_row(workload, clients, timing).await?;
+            let row_after = unrecorded_bench.measure_row(workload, clients, timing).await?;
+            rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrecorded { share }));
         } else if let Some(attack) = options.under_attack {
-            let before = bench.row(workload, clients, timing).await?;
+            let row_before = bench.measure_row(workload, clients, timing).await?;
             let attackers = Attackers::start(cluster, attack)?;
-            let row = bench.row(workload, clients, timing).await?;
-            let acts = attackers.stop().await;
-            let after = bench.row(workload, clients, timing).await?;
-            let by = format!("{attack:?}").to_lowercase();
-            rows.extend(with_baseline(before, row, after, |share| Baseline::Attack { by, acts, share }));
+            let row = bench.measure_row(workload, clients, timing).await?;
+            let action_count = attackers.stop().await;
+            let row_after = bench.measure_row(workload, clients, timing).await?;
+            let attack_name = format!("{attack:?}").to_lowercase();
+            rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Attack {
+                by: attack_name,
+                acts: action_count,
+                share,
+            }));
         } else if options.restriction_cost {
             let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
             let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
-            let before = bench.row(workload, clients, timing).await?;
+            let row_before = bench.measure_row(workload, clients, timing).await?;
             bench.operator.restrict(Caller::Client.into(), grants.into()).await?;
-            let row = bench.row(workload, clients, timing).await?;
+            let row = bench.measure_row(workload, clients, timing).await?;
             bench.operator.unrestrict(Caller::Client.into()).await?;
-            let after = bench.row(workload, clients, timing).await?;
-            rows.extend(with_baseline(before, row, after, |share| Baseline::Unrestricted { share }));
+            let row_after = bench.measure_row(workload, clients, timing).await?;
+            rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrestricted { share }));
         } else {
-            rows.push(bench.row(workload, clients, timing).await?);
+            rows.push(bench.measure_row(workload, clients, timing).await?);
         }
     }
     Ok(Report { rows, disk })
 }
 
 /// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
-fn with_baseline(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Baseline) -> [Row; 3] {
-    row.against = Some(against(row.ops_s / ((before.ops_s + after.ops_s) / 2.0)));
-    [before, row, after]
+fn with_baseline(
+    row_before: Row,
+    mut row: Row,
+    row_after: Row,
+    to_baseline: impl FnOnce(f64) -> Baseline,
+) -> [Row; 3] {
+    row.against = Some(to_baseline(row.ops_s / ((row_before.ops_s + row_after.ops_s) / 2.0)));
+    [row_before, row, row_after]
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use super::load::Workload;
 use super::pace::Plan;
 
 /// Default number of connections to the cluster.
-const CONNECTIONS: usize = 16;
+const DEFAULT_CONNECTIONS: usize = 16;
 /// Numbers of partitions of the topics.
-const PARTITIONS: [u32; 3] = [1, 6, 100];
+const PARTITION_COUNTS: [u32; 3] = [1, 6, 100];
 /// Numbers of concurrent callers.
 pub(super) const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
 /// Number of partitions of the topic with `--counts`.
@@ -52,7 +52,7 @@ pub struct Options {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(super) clients: Option<u64>,
     /// Number of connections that the clients share. Each has one producer.
-    #[arg(long, default_value_t = CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
+    #[arg(long, default_value_t = DEFAULT_CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
     pub(super) connections: usize,
     /// Measurement time for each row, in seconds.
     #[arg(long, default_value_t = 8, value_parser = crate::values::seconds::<u64, 1, 3600>)]
@@ -139,28 +139,29 @@ impl Options {
             }
             None => vec![Operation::Write, Operation::Read, Operation::Produce],
         };
-        let topics = match self.partitions {
+        let partition_counts = match self.partitions {
             Some(partitions) => vec![partitions],
             None if self.counts => vec![COUNTS_PARTITIONS],
-            None => PARTITIONS.to_vec(),
+            None => PARTITION_COUNTS.to_vec(),
         };
-        let of_topics =
-            |workload: fn(u32) -> Workload| topics.iter().copied().map(workload).collect::<Vec<Workload>>();
-        let works = operations.into_iter().flat_map(|operation| match operation {
+        let for_each_topic = |workload: fn(u32) -> Workload| {
+            partition_counts.iter().copied().map(workload).collect::<Vec<Workload>>()
+        };
+        let workloads = operations.into_iter().flat_map(|operation| match operation {
             Operation::Write => vec![Workload::Write],
             Operation::Read => vec![Workload::Read],
-            Operation::Produce => of_topics(|partitions| Workload::Produce { partitions }),
-            Operation::Consume => of_topics(|partitions| Workload::Consume { partitions }),
+            Operation::Produce => for_each_topic(|partitions| Workload::Produce { partitions }),
+            Operation::Consume => for_each_topic(|partitions| Workload::Consume { partitions }),
         });
-        let counts = |workload: Workload| match (self.clients, workload) {
+        let caller_counts = |workload: Workload| match (self.clients, workload) {
             (Some(clients), _) => vec![clients],
             (None, _) if self.counts => COUNTS_CALLERS.to_vec(),
             (None, _) if self.rate.is_some() => vec![RATE_CALLERS],
             (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
             (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
         };
-        works
-            .flat_map(|workload| counts(workload).into_iter().map(move |clients| (workload, clients)))
+        workloads
+            .flat_map(|workload| caller_counts(workload).into_iter().map(move |clients| (workload, clients)))
             .collect()
     }
 }

@@ -36,19 +36,23 @@ pub struct Pacer {
     plan: Plan,
     pub began: Instant,
     /// Number of requests that callers have taken.
-    taken: AtomicU64,
+    taken_requests: AtomicU64,
     /// At a fixed rate, one permit for each request that is due. It is closed once all requests are due.
-    due: Semaphore,
+    due_permits: Semaphore,
 }
 
 impl Pacer {
     pub fn start(plan: Plan) -> Arc<Pacer> {
-        let pacer =
-            Arc::new(Pacer { plan, began: Instant::now(), taken: AtomicU64::new(0), due: Semaphore::new(0) });
+        let pacer = Arc::new(Pacer {
+            plan,
+            began: Instant::now(),
+            taken_requests: AtomicU64::new(0),
+            due_permits: Semaphore::new(0),
+        });
         if let Plan::Rate { per_second, seconds } = plan {
             // Tokio's timers would add up to two milliseconds to each latency.
             let pacer = Arc::downgrade(&pacer);
-            std::thread::spawn(move || release(&pacer, per_second, seconds * u64::from(per_second)));
+            std::thread::spawn(move || release_permits(&pacer, per_second, seconds * u64::from(per_second)));
         }
         pacer
     }
@@ -59,51 +63,53 @@ impl Pacer {
         match self.plan {
             Plan::For(duration) => Ok((now < self.began + duration).then_some(now)),
             Plan::Paused { duration, pause } => {
-                let end = self.began + duration;
-                sleep_until(end.min(now + pause)).await;
-                Ok((now + pause < end).then(Instant::now))
+                let ends_at = self.began + duration;
+                sleep_until(ends_at.min(now + pause)).await;
+                Ok((now + pause < ends_at).then(Instant::now))
             }
-            Plan::Requests(count) => Ok((self.take() < count).then_some(now)),
+            Plan::Requests(request_count) => Ok((self.take_request_index() < request_count).then_some(now)),
             Plan::Rate { per_second, seconds } => {
-                if let Ok(permit) = self.due.acquire().await {
+                if let Ok(permit) = self.due_permits.acquire().await {
                     permit.forget();
                 }
-                let number = self.take();
-                if number >= seconds * u64::from(per_second) {
+                let request_index = self.take_request_index();
+                if request_index >= seconds * u64::from(per_second) {
                     return Ok(None);
                 }
-                let intended = self.intended(number, per_second);
-                if now > intended + LAG_MAX {
+                let intended_at = self.intended_send_time(request_index, per_second);
+                if now > intended_at + LAG_MAX {
                     return Err(Failure(format!(
                         "requests are {LAG_MAX:?} behind the rate of {per_second} per second; lower --rate, or raise --clients"
                     )));
                 }
-                Ok(Some(intended))
+                Ok(Some(intended_at))
             }
         }
     }
 
-    fn take(&self) -> u64 {
-        self.taken.fetch_add(1, Ordering::Relaxed)
+    fn take_request_index(&self) -> u64 {
+        self.taken_requests.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn intended(&self, number: u64, per_second: u32) -> Instant {
-        self.began + Duration::from_secs(number + 1) / per_second
+    fn intended_send_time(&self, request_index: u64, per_second: u32) -> Instant {
+        self.began + Duration::from_secs(request_index + 1) / per_second
     }
 }
 
 /// Adds a permit for each request at its time, until the run is over.
-fn release(pacer: &Weak<Pacer>, per_second: u32, count: u64) {
-    let mut released = 0;
+fn release_permits(pacer: &Weak<Pacer>, per_second: u32, request_count: u64) {
+    let mut released_count = 0;
     while let Some(pacer) = pacer.upgrade() {
         let now = Instant::now();
-        let due = (released..count).take_while(|number| pacer.intended(*number, per_second) <= now).count();
-        pacer.due.add_permits(due);
-        released += to_u64(due);
-        if released == count {
-            return pacer.due.close();
+        let newly_due_count = (released_count..request_count)
+            .take_while(|request_index| pacer.intended_send_time(*request_index, per_second) <= now)
+            .count();
+        pacer.due_permits.add_permits(newly_due_count);
+        released_count += to_u64(newly_due_count);
+        if released_count == request_count {
+            return pacer.due_permits.close();
         }
-        std::thread::sleep((pacer.intended(released, per_second) - now).max(TICK));
+        std::thread::sleep((pacer.intended_send_time(released_count, per_second) - now).max(TICK));
     }
 }
 
@@ -115,9 +121,9 @@ mod tests {
     async fn latency_counts_from_the_intended_time_however_late_the_caller_is() {
         let pacer = Pacer::start(Plan::Rate { per_second: 4, seconds: 1 });
         let mut times = Vec::new();
-        while let Some(intended) = pacer.next(pacer.began + LAG_MAX).await.unwrap() {
-            assert!(intended <= Instant::now(), "no request is sent early");
-            times.push((intended - pacer.began).as_millis());
+        while let Some(intended_at) = pacer.next(pacer.began + LAG_MAX).await.unwrap() {
+            assert!(intended_at <= Instant::now(), "no request is sent early");
+            times.push((intended_at - pacer.began).as_millis());
         }
         assert_eq!(times, [250, 500, 750, 1000]);
     }

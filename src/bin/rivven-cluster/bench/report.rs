@@ -77,10 +77,10 @@ pub struct Disk {
 
 /// Converts a count to a float. This is exact, because counts are far below 2^52.
 pub fn to_float(count: u64) -> f64 {
-    let high = saturating_u32(count >> 32);
-    let low = saturating_u32(count & u64::from(u32::MAX));
+    let high_half = saturating_u32(count >> 32);
+    let low_half = saturating_u32(count & u64::from(u32::MAX));
     let two_to_the_32 = 4_294_967_296.0;
-    f64::from(high) * two_to_the_32 + f64::from(low)
+    f64::from(high_half) * two_to_the_32 + f64::from(low_half)
 }
 
 impl fmt::Display for Disk {

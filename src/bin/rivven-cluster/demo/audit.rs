@@ -16,11 +16,11 @@ use crate::output::Failure;
 const ENTRIES_PER_REQUEST: u32 = 2000;
 
 /// Result of an audit that found no loss.
-pub struct Audited {
+pub struct AuditSummary {
     /// Number of entries in the log of each node.
     pub entries: usize,
     /// Number of commands of unknown outcome that took effect.
-    pub unknown_found: usize,
+    pub unknown_written_count: usize,
 }
 
 /// Waits until every node has applied the log up to `min_index`, and up to the highest index that any node had applied at
@@ -46,60 +46,61 @@ pub async fn wait_until_applied(
 /// Returns the last applied index of each node, or `None` if it does not answer.
 async fn applied(operator: &Client, cluster: &Cluster) -> Vec<Option<LogIndex>> {
     let mut applied = Vec::new();
-    for name in cluster.peer_names().values() {
-        let status = operator.status(name).await.ok().and_then(|status| status.raft);
+    for address in cluster.addresses_by_node().values() {
+        let status = operator.status(address).await.ok().and_then(|status| status.raft);
         applied.push(status.map(|raft| raft.indexes.applied));
     }
     applied
 }
 
 /// Checks that every acknowledged command is in the logs of all nodes, exactly once, at the acknowledged index, and
-/// that no failed command is in any log. Reads the logs up to `until`, which all nodes have applied. After that index
+/// that no failed command is in any log. Reads the logs up to `last_index`, which all nodes have applied. After that index
 /// one node may be ahead of another, for example after an election.
 pub async fn audit(
     operator: &Client,
     cluster: &Cluster,
     ledger: &Ledger,
-    until: LogIndex,
-) -> Result<Audited, Failure> {
+    last_index: LogIndex,
+) -> Result<AuditSummary, Failure> {
     let mut logs = Vec::new();
-    for (node, name) in cluster.peer_names() {
-        let mut log = read_log(operator, &name).await?;
-        log.retain(|entry| entry.at.index <= until);
+    for (node, address) in cluster.addresses_by_node() {
+        let mut log = read_log(operator, &address).await?;
+        log.retain(|entry| entry.at.index <= last_index);
         logs.push((node, log));
     }
     let (_, log) = &logs[0];
-    for (node, other) in &logs[1..] {
-        if other != log {
-            return Err(lost(&format!("the logs of nodes 1 and {node} differ")));
+    for (node, other_log) in &logs[1..] {
+        if other_log != log {
+            return Err(audit_failure(&format!("the logs of nodes 1 and {node} differ")));
         }
     }
-    let mut indexes: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
+    let mut indexes_by_command: SortedMap<&[u8], Vec<u64>> = SortedMap::new();
     for entry in log {
         if let Some((_, command)) = entry.command().and_then(|command| command_in(command)) {
-            indexes.entry(command).or_default().push(entry.at.index.value());
+            indexes_by_command.entry(command).or_default().push(entry.at.index.value());
         }
     }
     for (command, index) in &ledger.acknowledged {
-        if indexes.get(&command[..]) != Some(&vec![*index]) {
-            let found = indexes.get(&command[..]);
-            return Err(lost(&format!(
-                "an acknowledged command should be at index {index}, but is at {found:?}"
+        if indexes_by_command.get(&command[..]) != Some(&vec![*index]) {
+            let found_indexes = indexes_by_command.get(&command[..]);
+            return Err(audit_failure(&format!(
+                "an acknowledged command should be at index {index}, but is at {found_indexes:?}"
             )));
         }
     }
-    if ledger.failed.iter().any(|command| indexes.contains_key(&command[..])) {
-        return Err(lost("a command that was reported as failed is in the log"));
+    if ledger.failed.iter().any(|command| indexes_by_command.contains_key(&command[..])) {
+        return Err(audit_failure("a command that was reported as failed is in the log"));
     }
-    let unknown_found = ledger.unknown.iter().filter(|command| indexes.contains_key(&command[..])).count();
-    Ok(Audited { entries: log.len(), unknown_found })
+    let unknown_written_count =
+        ledger.unknown.iter().filter(|command| indexes_by_command.contains_key(&command[..])).count();
+    Ok(AuditSummary { entries: log.len(), unknown_written_count })
 }
 
-async fn read_log(operator: &Client, name: &PeerName) -> Result<Vec<Entry>, Failure> {
+async fn read_log(operator: &Client, address: &PeerName) -> Result<Vec<Entry>, Failure> {
     let mut log: Vec<Entry> = Vec::new();
     loop {
         let from = log.last().map_or(LogIndex::new(0), |entry| entry.at.index.next());
-        let entries = operator.entries(name, from, ENTRIES_PER_REQUEST).await?;
+        let entries = operator.entries(address, from, ENTRIES_PER_REQUEST).await?;
         if entries.is_empty() {
             return Ok(log);
         }
@@ -107,6 +108,6 @@ async fn read_log(operator: &Client, name: &PeerName) -> Result<Vec<Entry>, Fail
     }
 }
 
-pub(super) fn lost(what: &str) -> Failure {
-    Failure(format!("demo: FAILED: {what}"))
+pub(super) fn audit_failure(violation: &str) -> Failure {
+    Failure(format!("demo: FAILED: {violation}"))
 }

@@ -22,17 +22,17 @@ use rivven_cluster::raft::Role;
 use rivven_cluster::session::Proposal;
 use tokio::time::Instant;
 
-use self::progress::{print_above, progress};
-use self::timeouts::{CLIENT_TIMEOUT, within};
+use self::progress::{print_above_bar, progress};
+use self::timeouts::{CLIENT_TIMEOUT, with_step_timeout};
 use self::workload::{Ledger, Workload};
 use crate::cluster::{Cluster, SoftStateChange};
-use crate::output::{DEBUG_BUILD, Failure};
+use crate::output::{DEBUG_BUILD_NOTE, Failure};
 
 /// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
 /// is the one that users get.
-const RAFT: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
+const RAFT_CONFIG: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
 /// After two and a half seconds without a heartbeat, a node loses its partition leaderships.
-const PARTITIONING: &str =
+const PARTITIONING_CONFIG: &str =
     "  partitioning:\n    fence_delay_ms: 2000\n    silence_max_ms: 2500\n    unfence_hold_ms: 500\n";
 
 /// Start three nodes, kill the leader, and verify that no write is lost.
@@ -66,9 +66,9 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
         return Err(Failure("the demo needs at least 2 commands, 1 client and 1 round".to_owned()));
     }
     if cfg!(debug_assertions) {
-        println!("{DEBUG_BUILD}");
+        println!("{DEBUG_BUILD_NOTE}");
     }
-    let extra_config = RAFT.to_owned() + PARTITIONING;
+    let extra_config = RAFT_CONFIG.to_owned() + PARTITIONING_CONFIG;
     let mut cluster = Cluster::start(&std::env::temp_dir(), &extra_config).await?;
     // The processes are stopped even after a failure.
     let mut result = run(&mut cluster, options).await;
@@ -85,11 +85,11 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
 async fn copy_flights(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(directory)?;
-    for (node, address) in cluster.peer_names() {
-        let written = operator.write_flight(&address).await?;
-        let kept = directory.join(format!("node-{node}.flight"));
-        std::fs::copy(&written.path, &kept)?;
-        println!("  recorded {} steps of node {node} in {}", written.steps, kept.display());
+    for (node, address) in cluster.addresses_by_node() {
+        let recording = operator.write_flight(&address).await?;
+        let copy_path = directory.join(format!("node-{node}.flight"));
+        std::fs::copy(&recording.path, &copy_path)?;
+        println!("  recorded {} steps of node {node} in {}", recording.steps, copy_path.display());
     }
     Ok(())
 }
@@ -102,98 +102,107 @@ struct Failover {
 }
 
 async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
-    let started = Instant::now();
+    let started_at = Instant::now();
     println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.directory().display());
-    let first = leader_elected(cluster, Term::new(0)).await?;
-    println!("node {} leads term {} after {}", first.node, first.term, millis(started.elapsed()));
+    let first_leader = wait_for_leader_after(cluster, Term::new(0)).await?;
+    println!(
+        "node {} leads term {} after {}",
+        first_leader.node,
+        first_leader.term,
+        format_millis(started_at.elapsed())
+    );
 
-    let total = options.commands * options.rounds;
-    let bar = progress(total);
+    let total_commands = options.commands * options.rounds;
+    let bar = progress(total_commands);
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-    let workload = Workload::start(total, options.clients, client, bar.clone());
-    within("half of the commands", workload.reaches(options.commands / 2)).await?;
-    let failover = kill_leader(cluster, &first, &bar).await?;
-    let catch_up = restart(cluster, &operator, first.node).await?;
+    let workload = Workload::start(total_commands, options.clients, client, bar.clone());
+    with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
+    let failover = kill_leader(cluster, &first_leader, &bar).await?;
+    let catch_up_time = restart(cluster, &operator, first_leader.node).await?;
     let mut rng = system_entropy()?.stream("demo victims", 0);
     for round in 1..options.rounds {
-        let half = round * options.commands + options.commands / 2;
-        within("half of the commands of a round", workload.reaches(half)).await?;
+        let round_midpoint = round * options.commands + options.commands / 2;
+        with_step_timeout("half of the commands of a round", workload.wait_for_outcomes(round_midpoint))
+            .await?;
         let victim = rng.between(1, 4);
         cluster.kill(victim).await?;
-        print_above(&bar, &format!("killed node {victim} with SIGKILL"));
+        print_above_bar(&bar, &format!("killed node {victim} with SIGKILL"));
         restart(cluster, &operator, victim).await?;
     }
-    let ledger = within("the rest of the commands", workload.finish()).await??;
+    let ledger = with_step_timeout("the rest of the commands", workload.finish()).await??;
     bar.finish_and_clear();
-    let acknowledged = ledger.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
-    let until =
-        within("all nodes to agree", audit::wait_until_applied(&operator, cluster, acknowledged)).await??;
-    let audited = audit::audit(&operator, cluster, &ledger, until).await?;
-    report(&failover, catch_up, &ledger, &audited);
+    let last_acknowledged_index = ledger.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
+    let applied_index = with_step_timeout(
+        "all nodes to agree",
+        audit::wait_until_applied(&operator, cluster, last_acknowledged_index),
+    )
+    .await??;
+    let summary = audit::audit(&operator, cluster, &ledger, applied_index).await?;
+    report(&failover, catch_up_time, &ledger, &summary);
     if options.records > 0 {
         let bar = progress(options.records * options.record_rounds);
         let plan = records::Plan { records: options.records, rounds: options.record_rounds };
-        let audited = records::run(cluster, &plan, &mut rng, &bar).await?;
+        let summary = records::run(cluster, &plan, &mut rng, &bar).await?;
         bar.finish_and_clear();
-        report_records(&audited);
+        report_records(&summary);
     }
     Ok(())
 }
 
 /// Restarts a killed node. Returns the time until it had caught up with the others.
 async fn restart(cluster: &mut Cluster, operator: &Client, node: u64) -> Result<Duration, Failure> {
-    let restarted = Instant::now();
+    let restarted_at = Instant::now();
     cluster.restart(node).await?;
-    within("a killed node to catch up", audit::wait_until_applied(operator, cluster, 0)).await??;
-    Ok(restarted.elapsed())
+    with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, 0)).await??;
+    Ok(restarted_at.elapsed())
 }
 
 async fn kill_leader(
     cluster: &mut Cluster,
-    leader: &Elected,
+    leader: &ElectedLeader,
     bar: &ProgressBar,
 ) -> Result<Failover, Failure> {
     let prober = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
-    let survivors = cluster.peer_names().into_iter().filter(|(node, _)| *node != leader.node);
+    let survivors = cluster.addresses_by_node().into_iter().filter(|(node, _)| *node != leader.node);
     let survivors = survivors.map(|(_, name)| name).collect();
     cluster.discard_events();
     cluster.kill(leader.node).await?;
-    let killed = Instant::now();
-    print_above(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
+    let killed_at = Instant::now();
+    print_above_bar(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
     let probe = tokio::spawn(first_commit(prober, survivors, leader.term));
-    let detected = campaign_begun(cluster).await?;
-    let elected = leader_elected(cluster, leader.term).await?;
-    let committed = within("a commit after the election", probe).await??;
-    print_above(bar, &format!("node {} leads term {}", elected.node, elected.term));
+    let detected_at = wait_for_campaign(cluster).await?;
+    let new_leader = wait_for_leader_after(cluster, leader.term).await?;
+    let committed_at = with_step_timeout("a commit after the election", probe).await??;
+    print_above_bar(bar, &format!("node {} leads term {}", new_leader.node, new_leader.term));
     Ok(Failover {
-        detection: detected - killed,
-        election: elected.at - detected,
-        first_commit: committed - elected.at,
+        detection: detected_at - killed_at,
+        election: new_leader.at - detected_at,
+        first_commit: committed_at - new_leader.at,
     })
 }
 
 /// A new leader, its term, and the time of the observation.
-struct Elected {
+struct ElectedLeader {
     node: u64,
     term: Term,
     at: Instant,
 }
 
-async fn leader_elected(cluster: &mut Cluster, after: Term) -> Result<Elected, Failure> {
-    within("a leader", async {
+async fn wait_for_leader_after(cluster: &mut Cluster, previous_term: Term) -> Result<ElectedLeader, Failure> {
+    with_step_timeout("a leader", async {
         loop {
             let SoftStateChange { node, soft_state, at } = cluster.next_soft_state().await?;
-            if soft_state.role == Role::Leader && soft_state.term > after {
-                return Ok(Elected { node, term: soft_state.term, at });
+            if soft_state.role == Role::Leader && soft_state.term > previous_term {
+                return Ok(ElectedLeader { node, term: soft_state.term, at });
             }
         }
     })
     .await?
 }
 
-async fn campaign_begun(cluster: &mut Cluster) -> Result<Instant, Failure> {
-    within("a survivor to detect the failure", async {
+async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
+    with_step_timeout("a survivor to detect the failure", async {
         loop {
             let SoftStateChange { soft_state, at, .. } = cluster.next_soft_state().await?;
             if matches!(soft_state.role, Role::PreCandidate | Role::Candidate) {
@@ -204,15 +213,15 @@ async fn campaign_begun(cluster: &mut Cluster) -> Result<Instant, Failure> {
     .await?
 }
 
-/// Asks the survivors in turn until one commits a command in a term after `old`.
+/// Asks the survivors in turn until one commits a command in a term after `previous_term`.
 ///
 /// It ignores hints about the leader: until a new one is elected, the survivors name the killed one.
-async fn first_commit(client: Client, survivors: Vec<PeerName>, old: Term) -> Instant {
+async fn first_commit(client: Client, survivors: Vec<PeerName>, previous_term: Term) -> Instant {
     let command = kv::Command::Put { key: "demo/probe".into(), value: "".into() }.encode();
     loop {
         for survivor in &survivors {
             let reply = client.request(survivor, Request::Propose(Proposal::Command(command.clone()))).await;
-            if matches!(reply, Ok(Reply::Done { at, .. }) if at.term > old) {
+            if matches!(reply, Ok(Reply::Done { at, .. }) if at.term > previous_term) {
                 return Instant::now();
             }
         }
@@ -220,33 +229,33 @@ async fn first_commit(client: Client, survivors: Vec<PeerName>, old: Term) -> In
     }
 }
 
-fn millis(duration: Duration) -> String {
+fn format_millis(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
-fn report(failover: &Failover, catch_up: Duration, ledger: &Ledger, audited: &audit::Audited) {
-    let total = failover.detection + failover.election + failover.first_commit;
+fn report(failover: &Failover, catch_up_time: Duration, ledger: &Ledger, summary: &audit::AuditSummary) {
+    let failover_time = failover.detection + failover.election + failover.first_commit;
     println!();
-    println!("  leader killed -> detected          {:>8}", millis(failover.detection));
-    println!("  detected -> new leader             {:>8}", millis(failover.election));
-    println!("  new leader -> first commit         {:>8}", millis(failover.first_commit));
-    println!("  leader killed -> first commit      {:>8}", millis(total));
-    println!("  killed node restarted -> caught up {:>8}", millis(catch_up));
+    println!("  leader killed -> detected          {:>8}", format_millis(failover.detection));
+    println!("  detected -> new leader             {:>8}", format_millis(failover.election));
+    println!("  new leader -> first commit         {:>8}", format_millis(failover.first_commit));
+    println!("  leader killed -> first commit      {:>8}", format_millis(failover_time));
+    println!("  killed node restarted -> caught up {:>8}", format_millis(catch_up_time));
     println!();
     println!("  commands acknowledged              {:>8}", ledger.acknowledged.len());
     println!("  commands failed (never appended)   {:>8}", ledger.failed.len());
     println!("  commands of unknown outcome        {:>8}", ledger.unknown.len());
-    println!("    of these found in the log        {:>8}", audited.unknown_found);
-    println!("  log entries, equal on all nodes    {:>8}", audited.entries);
+    println!("    of these found in the log        {:>8}", summary.unknown_written_count);
+    println!("  log entries, equal on all nodes    {:>8}", summary.entries);
     println!();
 }
 
-fn report_records(audited: &records::Audited) {
+fn report_records(summary: &records::AuditSummary) {
     println!();
-    println!("  records acknowledged               {:>8}", audited.acknowledged);
-    println!("    on each replica once, in order   {:>8}", audited.acknowledged);
-    println!("  records of unknown outcome         {:>8}", audited.unknown);
-    println!("    of these found                   {:>8}", audited.unknown_found);
-    println!("  the slowest record took            {:>8}", millis(audited.slowest));
+    println!("  records acknowledged               {:>8}", summary.acknowledged);
+    println!("    on each replica once, in order   {:>8}", summary.acknowledged);
+    println!("  records of unknown outcome         {:>8}", summary.unknown);
+    println!("    of these found                   {:>8}", summary.unknown_written_count);
+    println!("  the slowest record took            {:>8}", format_millis(summary.slowest_latency));
     println!();
 }

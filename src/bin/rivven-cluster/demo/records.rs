@@ -19,18 +19,18 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 
-use super::audit::lost;
-use super::progress::print_above;
-use super::timeouts::{CLIENT_TIMEOUT, within, within_time};
+use super::audit::audit_failure;
+use super::progress::print_above_bar;
+use super::timeouts::{CLIENT_TIMEOUT, with_step_timeout, with_timeout};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
 /// Name of the topic.
 const TOPIC: &str = "demo";
 /// Number of its partitions.
-const PARTITIONS: u32 = 6;
+const PARTITION_COUNT: u32 = 6;
 /// Number of callers that produce at the same time. Each sends its next record when the last one is acknowledged.
-const CALLERS: u64 = 96;
+const CALLER_COUNT: u64 = 96;
 /// Pause of a caller between two records if there are several rounds, so that records are produced in all of them.
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for which a node is paused. It is long enough for other nodes to become leaders.
@@ -43,13 +43,13 @@ const DETECTION_TIME: Duration = Duration::from_millis(2500);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of an audit that found no loss.
-pub struct Audited {
+pub struct AuditSummary {
     pub acknowledged: usize,
     pub unknown: usize,
     /// Number of records of unknown outcome that were written.
-    pub unknown_found: usize,
+    pub unknown_written_count: usize,
     /// Time that the slowest record took.
-    pub slowest: Duration,
+    pub slowest_latency: Duration,
 }
 
 /// Answers that the callers received.
@@ -59,7 +59,7 @@ struct ProduceResults {
     acknowledged: Vec<Acknowledged>,
     /// Serial numbers of the records of unknown outcome.
     unknown: Vec<u64>,
-    slowest: Duration,
+    slowest_latency: Duration,
 }
 
 struct Acknowledged {
@@ -85,48 +85,48 @@ pub async fn run(
     plan: &Plan,
     rng: &mut Stream,
     bar: &ProgressBar,
-) -> Result<Audited, Failure> {
+) -> Result<AuditSummary, Failure> {
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
-    let partitions = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
-    within("all nodes to hold partitions", partitions.wait_for_nodes(3)).await?;
-    partitions.create_topic(NewTopic::new(TOPIC, PARTITIONS)).await?;
-    let partitions = Arc::new(partitions);
-    let producer = Arc::new(Producer::new(partitions.clone(), TOPIC, ProducerSettings::default()));
-    let next = Arc::new(AtomicU64::new(0));
-    let outcomes = Arc::new(Mutex::new(ProduceResults::default()));
+    let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
+    with_step_timeout("all nodes to hold partitions", manager.wait_for_nodes(3)).await?;
+    manager.create_topic(NewTopic::new(TOPIC, PARTITION_COUNT)).await?;
+    let manager = Arc::new(manager);
+    let producer = Arc::new(Producer::new(manager.clone(), TOPIC, ProducerSettings::default()));
+    let next_record_number = Arc::new(AtomicU64::new(0));
+    let results = Arc::new(Mutex::new(ProduceResults::default()));
     let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for caller in 0..CALLERS {
-        let next = next.clone();
-        let outcomes = outcomes.clone();
+    for caller in 0..CALLER_COUNT {
+        let next_record_number = next_record_number.clone();
+        let results = results.clone();
         let bar = bar.clone();
-        callers.spawn(produce(producer.clone(), caller, *plan, next, outcomes, bar));
+        callers.spawn(produce(producer.clone(), caller, *plan, next_record_number, results, bar));
     }
     for round in 0..plan.rounds {
-        let half = plan.records * round + plan.records / 2;
-        while next.load(Ordering::Relaxed) < half {
+        let round_midpoint = plan.records * round + plan.records / 2;
+        while next_record_number.load(Ordering::Relaxed) < round_midpoint {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let leader = partitions.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
+        let leader = manager.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
         let victim = match leader {
             Ok(leader) if round == 0 => leader,
             _ => rng.between(1, 4),
         };
         let should_pause = round > 0 && rng.chance(1, 2);
         inject_fault(cluster, victim, should_pause, bar).await?;
-        let in_sync = wait_until_in_sync(&partitions);
-        within_time(TIMEOUT, "a node to be in sync again", in_sync).await?;
+        let in_sync = wait_until_in_sync(&manager);
+        with_timeout(TIMEOUT, "a node to be in sync again", in_sync).await?;
     }
-    let rest = async {
+    let remaining_callers = async {
         while let Some(joined) = callers.join_next().await {
             let caller_result = joined?;
             caller_result?;
         }
         Ok::<(), Failure>(())
     };
-    within_time(TIMEOUT, "the rest of the records", rest).await??;
-    let outcomes = std::mem::take(&mut *lock(&outcomes));
-    let audited = audit(cluster, &client, &partitions, outcomes);
-    within_time(TIMEOUT, "all replicas to have all records", audited).await?
+    with_timeout(TIMEOUT, "the rest of the records", remaining_callers).await??;
+    let results = std::mem::take(&mut *lock(&results));
+    let audit_result = audit(cluster, &client, &manager, results);
+    with_timeout(TIMEOUT, "all replicas to have all records", audit_result).await?
 }
 
 /// Kills and restarts a node, or pauses it until other nodes lead its partitions.
@@ -137,12 +137,15 @@ async fn inject_fault(
     bar: &ProgressBar,
 ) -> Result<(), Failure> {
     if should_pause {
-        print_above(bar, &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()));
+        print_above_bar(
+            bar,
+            &format!("paused node {victim} with SIGSTOP for {} s", PAUSE_DURATION.as_secs()),
+        );
         cluster.pause(victim).await?;
         tokio::time::sleep(PAUSE_DURATION).await;
         cluster.resume(victim).await
     } else {
-        print_above(bar, &format!("killed node {victim} with SIGKILL"));
+        print_above_bar(bar, &format!("killed node {victim} with SIGKILL"));
         cluster.kill(victim).await?;
         tokio::time::sleep(DOWNTIME).await;
         cluster.restart(victim).await
@@ -150,7 +153,7 @@ async fn inject_fault(
 }
 
 /// Waits until all nodes are active, and every replica is in sync.
-async fn wait_until_in_sync(partitions: &PartitionManager) {
+async fn wait_until_in_sync(manager: &PartitionManager) {
     let is_in_sync = |metadata: &Metadata| {
         let is_fully_replicated =
             |(_, record): (_, &Partition)| record.in_sync.len() == record.replicas.len();
@@ -159,7 +162,7 @@ async fn wait_until_in_sync(partitions: &PartitionManager) {
     };
     // The cluster needs some time to detect the latest failure.
     tokio::time::sleep(DETECTION_TIME).await;
-    while !partitions.with_metadata(is_in_sync) {
+    while !manager.with_metadata(is_in_sync) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -169,31 +172,32 @@ async fn produce(
     producer: Arc<Producer>,
     caller: u64,
     plan: Plan,
-    next: Arc<AtomicU64>,
-    outcomes: Arc<Mutex<ProduceResults>>,
+    next_record_number: Arc<AtomicU64>,
+    results: Arc<Mutex<ProduceResults>>,
     bar: ProgressBar,
 ) -> Result<(), Failure> {
-    let partition = u32::try_from(caller % u64::from(PARTITIONS))?;
+    let partition = u32::try_from(caller % u64::from(PARTITION_COUNT))?;
     loop {
-        let number = next.fetch_add(1, Ordering::Relaxed);
+        let number = next_record_number.fetch_add(1, Ordering::Relaxed);
         if number >= plan.records * plan.rounds {
             return Ok(());
         }
         if plan.rounds > 1 {
             tokio::time::sleep(SEND_INTERVAL).await;
         }
-        let began = tokio::time::Instant::now();
+        let sent_at = tokio::time::Instant::now();
         let record = Record { key: None, value: number.to_string().into() };
-        let written = producer.send_to(partition, record).await;
-        let mut outcomes = lock(&outcomes);
-        outcomes.slowest = outcomes.slowest.max(began.elapsed());
-        match written {
-            Ok(written) => {
-                let offset =
-                    written.offset.ok_or_else(|| lost("a record was acknowledged without an offset"))?;
-                outcomes.acknowledged.push(Acknowledged { partition, caller, number, offset });
+        let send_result = producer.send_to(partition, record).await;
+        let mut results = lock(&results);
+        results.slowest_latency = results.slowest_latency.max(sent_at.elapsed());
+        match send_result {
+            Ok(send_result) => {
+                let offset = send_result
+                    .offset
+                    .ok_or_else(|| audit_failure("a record was acknowledged without an offset"))?;
+                results.acknowledged.push(Acknowledged { partition, caller, number, offset });
             }
-            Err(ProduceFailure::Unknown(_)) => outcomes.unknown.push(number),
+            Err(ProduceFailure::Unknown(_)) => results.unknown.push(number),
             Err(error) => return Err(error.into()),
         }
         bar.inc(1);
@@ -204,54 +208,58 @@ async fn produce(
 async fn audit(
     cluster: &Cluster,
     client: &Client,
-    partitions: &PartitionManager,
-    outcomes: ProduceResults,
-) -> Result<Audited, Failure> {
-    let mut found = SortedMap::new();
-    for number in 0..PARTITIONS {
-        let records_of_partition = outcomes.acknowledged.iter().filter(|record| record.partition == number);
+    manager: &PartitionManager,
+    results: ProduceResults,
+) -> Result<AuditSummary, Failure> {
+    let mut locations_by_value = SortedMap::new();
+    for number in 0..PARTITION_COUNT {
+        let records_of_partition = results.acknowledged.iter().filter(|record| record.partition == number);
         let end = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
-        for name in cluster.peer_names().values() {
-            let id = partitions.route(TOPIC, RouteBy::Partition(number))?.partition;
-            logs.push(read(client, name, id, end).await?);
+        for address in cluster.addresses_by_node().values() {
+            let id = manager.route(TOPIC, RouteBy::Partition(number))?.partition;
+            logs.push(read_replica(client, address, id, end).await?);
         }
         if logs.iter().any(|log| *log != logs[0]) {
-            return Err(lost(&format!("the replicas of partition {number} differ")));
+            return Err(audit_failure(&format!("the replicas of partition {number} differ")));
         }
         for (offset, value) in logs.swap_remove(0) {
-            let before = found.insert(value, (number, offset));
-            if let Some(before) = before {
-                return Err(lost(&format!(
-                    "a record is at {before:?}, and again at offset {offset} of partition {number}"
+            let earlier_location = locations_by_value.insert(value, (number, offset));
+            if let Some(earlier_location) = earlier_location {
+                return Err(audit_failure(&format!(
+                    "a record is at {earlier_location:?}, and again at offset {offset} of partition {number}"
                 )));
             }
         }
     }
-    let mut last = SortedMap::new();
-    for Acknowledged { partition, caller, number, offset } in &outcomes.acknowledged {
-        if found.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
-            return Err(lost(&format!("record {number} is not at offset {offset} of partition {partition}")));
+    let mut last_offset_by_caller = SortedMap::new();
+    for Acknowledged { partition, caller, number, offset } in &results.acknowledged {
+        if locations_by_value.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
+            return Err(audit_failure(&format!(
+                "record {number} is not at offset {offset} of partition {partition}"
+            )));
         }
-        let previous_offset = last.insert(*caller, *offset);
+        let previous_offset = last_offset_by_caller.insert(*caller, *offset);
         if previous_offset.is_some_and(|previous_offset| previous_offset >= *offset) {
-            return Err(lost(&format!("record {number} comes before an earlier record of the same caller")));
+            return Err(audit_failure(&format!(
+                "record {number} comes before an earlier record of the same caller"
+            )));
         }
     }
-    let is_found = |number: &&u64| found.contains_key(number.to_string().as_bytes());
-    Ok(Audited {
-        acknowledged: outcomes.acknowledged.len(),
-        unknown: outcomes.unknown.len(),
-        unknown_found: outcomes.unknown.iter().filter(is_found).count(),
-        slowest: outcomes.slowest,
+    let is_written = |number: &&u64| locations_by_value.contains_key(number.to_string().as_bytes());
+    Ok(AuditSummary {
+        acknowledged: results.acknowledged.len(),
+        unknown: results.unknown.len(),
+        unknown_written_count: results.unknown.iter().filter(is_written).count(),
+        slowest_latency: results.slowest_latency,
     })
 }
 
 /// Reads the records of a partition from one replica up to `end`. Waits until the replica knows that they are
 /// committed.
-async fn read(
+async fn read_replica(
     client: &Client,
-    name: &PeerName,
+    address: &PeerName,
     partition: PartitionId,
     end: Offset,
 ) -> Result<Vec<(Offset, Vec<u8>)>, Failure> {
@@ -263,16 +271,19 @@ async fn read(
             return Ok(log);
         }
         let consume = Consume { from, bytes: 1 << 20, wait: Duration::from_millis(100), from_anybody: true };
-        let ask = PartitionRequest::Consume(consume);
-        match client.request(name, Request::Ask { partition, epoch: None, ask }).await {
+        let partition_request = PartitionRequest::Consume(consume);
+        match client.request(address, Request::Ask { partition, epoch: None, ask: partition_request }).await {
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {
                 for batch in batches {
-                    let all = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
-                    log.extend(all.map(|(record, index)| (batch.first.plus(index), record.value.to_vec())));
+                    let indexed_records = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
+                    log.extend(
+                        indexed_records
+                            .map(|(record, index)| (batch.first.plus(index), record.value.to_vec())),
+                    );
                 }
             }
             Ok(Reply::Told(Err(PartitionRequestError::OutOfRange { .. }))) => {
-                return Err(lost("a replica has lost the beginning of a partition"));
+                return Err(audit_failure("a replica has lost the beginning of a partition"));
             }
             // The node may have just started.
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

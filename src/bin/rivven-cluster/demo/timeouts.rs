@@ -11,16 +11,16 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time that a client waits for one command.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn within<T>(what: &str, work: impl Future<Output = T>) -> Result<T, Failure> {
-    within_time(STEP_TIMEOUT, what, work).await
+pub(super) async fn with_step_timeout<T>(awaited: &str, work: impl Future<Output = T>) -> Result<T, Failure> {
+    with_timeout(STEP_TIMEOUT, awaited, work).await
 }
 
-pub(super) async fn within_time<T>(
-    time: Duration,
-    what: &str,
+pub(super) async fn with_timeout<T>(
+    time_limit: Duration,
+    awaited: &str,
     work: impl Future<Output = T>,
 ) -> Result<T, Failure> {
-    timeout(time, work)
+    timeout(time_limit, work)
         .await
-        .map_err(|_| Failure(format!("timed out after {time:?} while waiting for {what}")))
+        .map_err(|_| Failure(format!("timed out after {time_limit:?} while waiting for {awaited}")))
 }

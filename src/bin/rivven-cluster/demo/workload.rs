@@ -33,34 +33,39 @@ pub struct Workload {
 
 struct Shared {
     client: Client,
-    commands: u64,
-    next: AtomicU64,
+    command_count: u64,
+    next_command_number: AtomicU64,
     ledger: Mutex<Ledger>,
     bar: ProgressBar,
 }
 
 impl Workload {
-    pub fn start(commands: u64, clients: u64, client: Client, bar: ProgressBar) -> Workload {
-        let shared =
-            Arc::new(Shared { client, commands, next: AtomicU64::new(0), ledger: Mutex::default(), bar });
+    pub fn start(command_count: u64, client_count: u64, client: Client, bar: ProgressBar) -> Workload {
+        let shared = Arc::new(Shared {
+            client,
+            command_count,
+            next_command_number: AtomicU64::new(0),
+            ledger: Mutex::default(),
+            bar,
+        });
         let mut workers = JoinSet::new();
-        for _ in 0..clients {
-            workers.spawn(work(Arc::clone(&shared)));
+        for _ in 0..client_count {
+            workers.spawn(run_worker(Arc::clone(&shared)));
         }
         Workload { workers, shared }
     }
 
     /// Waits until this number of commands have an outcome.
-    pub async fn reaches(&self, commands: u64) {
-        while self.shared.bar.position() < commands {
+    pub async fn wait_for_outcomes(&self, command_count: u64) {
+        while self.shared.bar.position() < command_count {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// Waits until every command has an outcome.
     pub async fn finish(mut self) -> Result<Ledger, Failure> {
-        while let Some(ended) = self.workers.join_next().await {
-            ended?;
+        while let Some(worker_result) = self.workers.join_next().await {
+            worker_result?;
         }
         let mut ledger = lock(&self.shared.ledger);
         Ok(std::mem::take(&mut ledger))
@@ -68,14 +73,14 @@ impl Workload {
 }
 
 /// Sends one command after the other. A command of unknown outcome is never sent again.
-async fn work(shared: Arc<Shared>) {
+async fn run_worker(shared: Arc<Shared>) {
     loop {
-        let number = shared.next.fetch_add(1, Ordering::Relaxed);
-        if number >= shared.commands {
+        let command_number = shared.next_command_number.fetch_add(1, Ordering::Relaxed);
+        if command_number >= shared.command_count {
             return;
         }
-        let key = format!("demo/{}", number % 1000);
-        let value = format!("value {number}");
+        let key = format!("demo/{}", command_number % 1000);
+        let value = format!("value {command_number}");
         let command = Command::Put { key: Bytes::from(key), value: Bytes::from(value) }.encode();
         let outcome = shared.client.propose(command.clone()).await;
         let mut ledger = lock(&shared.ledger);

@@ -11,14 +11,14 @@ use super::text::leadership;
 use crate::members::role;
 
 /// The problems that repeat what the events about the leader and the members say.
-const IMPLIED: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", "settling"];
+const IMPLIED_PROBLEM_KINDS: [&str; 5] = ["no_quorum", "no_leader", "node_down", "not_ready", "settling"];
 
 /// What the earlier surveys have shown.
 #[derive(Default)]
 pub struct Changes {
     /// The text that says which node leads. `None` until a member has answered.
     leadership: Option<String>,
-    members: BTreeMap<NodeId, Member>,
+    members: BTreeMap<NodeId, MemberSummary>,
     /// `None` before the first survey.
     problems: Option<BTreeSet<ProblemKey>>,
 }
@@ -36,7 +36,7 @@ impl ProblemKey {
     }
 }
 
-struct Member {
+struct MemberSummary {
     role: &'static str,
     state: State,
     boot: Option<BootId>,
@@ -48,14 +48,16 @@ impl Changes {
         let mut events = Vec::new();
         if let Ok(health) = &survey.health {
             self.compare_members(health, &mut events);
-            let current = leadership(health);
+            let current_leadership = leadership(health);
             match &self.leadership {
                 // The first answer only sets the baseline.
                 None => events.clear(),
-                Some(before) if *before != current => events.push(current.clone()),
+                Some(previous_leadership) if *previous_leadership != current_leadership => {
+                    events.push(current_leadership.clone())
+                }
                 Some(_) => {}
             }
-            self.leadership = Some(current);
+            self.leadership = Some(current_leadership);
         }
         let has_leader = survey.health.as_ref().is_ok_and(|health| health.leader.is_some());
         self.compare_problems(problems, has_leader, &mut events);
@@ -63,56 +65,59 @@ impl Changes {
     }
 
     fn compare_members(&mut self, health: &ClusterHealth, events: &mut Vec<String>) {
-        let mut earlier = std::mem::take(&mut self.members);
+        let mut previous_members = std::mem::take(&mut self.members);
         for member in &health.members {
             let node = member.node;
-            let mut current = Member {
+            let mut current_member = MemberSummary {
                 // A change of the leader is an event of its own, so the leader counts as a voter.
                 role: role(member.part, false),
                 state: State::of(health, member),
                 boot: member.status.as_ref().map(|status| status.boot),
             };
-            match earlier.remove(&node) {
-                None => events.push(format!("node {node} has become a member, as a {}", current.role)),
-                Some(before) => {
-                    current.boot = current.boot.or(before.boot);
-                    if before.boot.is_some() && before.boot != current.boot {
+            match previous_members.remove(&node) {
+                None => events.push(format!("node {node} has become a member, as a {}", current_member.role)),
+                Some(previous_member) => {
+                    current_member.boot = current_member.boot.or(previous_member.boot);
+                    if previous_member.boot.is_some() && previous_member.boot != current_member.boot {
                         events.push(format!("node {node} has restarted"));
                     }
-                    if before.role != current.role {
+                    if previous_member.role != current_member.role {
                         events.push(format!(
                             "node {node} has changed from {} to {}",
-                            before.role, current.role
+                            previous_member.role, current_member.role
                         ));
                     }
-                    if before.state != current.state {
-                        events.push(format!("node {node} is {}", current.state.name()));
+                    if previous_member.state != current_member.state {
+                        events.push(format!("node {node} is {}", current_member.state.name()));
                     }
                 }
             }
-            self.members.insert(node, current);
+            self.members.insert(node, current_member);
         }
-        events.extend(earlier.keys().map(|node| format!("node {node} is no longer a member")));
+        events.extend(previous_members.keys().map(|node| format!("node {node} is no longer a member")));
     }
 
     /// Without a leader, most problems are invisible, so none counts as ended.
     fn compare_problems(&mut self, problems: &[Finding], has_leader: bool, events: &mut Vec<String>) {
-        let listed = || problems.iter().filter(|problem| !IMPLIED.contains(&problem.kind));
-        let mut current: BTreeSet<_> = listed().map(ProblemKey::of).collect();
-        if let Some(before) = &self.problems {
-            for problem in listed().filter(|problem| !before.contains(&ProblemKey::of(problem))) {
+        let explicit_problems =
+            || problems.iter().filter(|problem| !IMPLIED_PROBLEM_KINDS.contains(&problem.kind));
+        let mut current_keys: BTreeSet<_> = explicit_problems().map(ProblemKey::of).collect();
+        if let Some(previous_keys) = &self.problems {
+            for problem in
+                explicit_problems().filter(|problem| !previous_keys.contains(&ProblemKey::of(problem)))
+            {
                 events.push(format!("{}: {}", problem.kind, problem.message));
             }
             if !has_leader {
-                current.extend(before);
+                current_keys.extend(previous_keys);
             }
-            for ProblemKey { kind, node } in before.difference(&current) {
+            for ProblemKey { kind, node } in previous_keys.difference(&current_keys) {
                 events.push(match node {
                     Some(node) => format!("{kind} of node {node} has ended"),
                     None => format!("{kind} has ended"),
                 });
             }
         }
-        self.problems = Some(current);
+        self.problems = Some(current_keys);
     }
 }

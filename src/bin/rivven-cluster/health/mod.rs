@@ -24,7 +24,7 @@ use self::survey::{Survey, Surveyor};
 use crate::access::{Access, id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Default time to wait for a leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,12 +84,12 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
         return watch::watch(surveyor, options.json).await;
     }
     let survey = if options.wait {
-        let limit = timeout.unwrap_or(WAIT_TIMEOUT);
-        let surveyor = Surveyor::open(&options.access, limit.min(TIMEOUT))?;
-        announced(&condition.goal(), wait(surveyor, condition, limit)).await?
+        let time_limit = timeout.unwrap_or(WAIT_TIMEOUT);
+        let surveyor = Surveyor::open(&options.access, time_limit.min(TIMEOUT))?;
+        with_wait_notice(&condition.description(), wait(surveyor, condition, time_limit)).await?
     } else {
         let mut surveyor = Surveyor::open(&options.access, timeout.unwrap_or(TIMEOUT))?;
-        let survey = announced("all members to answer", surveyor.survey()).await?;
+        let survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
         surveyor.close();
         survey
     };
@@ -105,27 +105,29 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
 }
 
 /// Returns the first survey that meets the condition, or the last one within the time limit.
-async fn wait(mut surveyor: Surveyor, condition: Condition, limit: Duration) -> Result<Survey, Failure> {
-    let deadline = Instant::now() + limit;
+async fn wait(mut surveyor: Surveyor, condition: Condition, time_limit: Duration) -> Result<Survey, Failure> {
+    let deadline = Instant::now() + time_limit;
     let mut survey = surveyor.survey().await?;
     while condition.check(&survey).is_err() {
-        let next = async {
+        let next_survey = async {
             sleep(POLL_INTERVAL).await;
             surveyor.survey().await
         };
-        let Ok(next) = timeout_at(deadline, next).await else { break };
-        survey = next?;
+        let Ok(next_survey) = timeout_at(deadline, next_survey).await else { break };
+        survey = next_survey?;
     }
     surveyor.close();
     Ok(survey)
 }
 
 impl Condition {
-    fn goal(self) -> String {
+    fn description(self) -> String {
         match self {
             Condition::Healthy => "a healthy cluster".to_owned(),
             Condition::CanStop(node) => format!("a cluster that can spare node {node}"),
-            Condition::Tolerates(count) => format!("a cluster that tolerates {}", failures(count)),
+            Condition::Tolerates(failure_count) => {
+                format!("a cluster that tolerates {}", failures(failure_count))
+            }
         }
     }
 
@@ -137,10 +139,11 @@ impl Condition {
             Condition::Healthy => Err("the cluster is not healthy".to_owned()),
             Condition::CanStop(node) => can_stop(health, node),
             Condition::Tolerates(_) if health.leader.is_none() => Err("the cluster has no leader".to_owned()),
-            Condition::Tolerates(count) if health.tolerated_failures >= count => Ok(()),
-            Condition::Tolerates(count) => {
-                Err(format!("the cluster tolerates {}, not {count}", failures(health.tolerated_failures)))
-            }
+            Condition::Tolerates(failure_count) if health.tolerated_failures >= failure_count => Ok(()),
+            Condition::Tolerates(failure_count) => Err(format!(
+                "the cluster tolerates {}, not {failure_count}",
+                failures(health.tolerated_failures)
+            )),
         }
     }
 }
@@ -154,6 +157,6 @@ fn can_stop(health: &ClusterHealth, node: NodeId) -> Result<(), String> {
     }
 }
 
-fn failures(count: usize) -> String {
-    counted(count, "failure")
+fn failures(failure_count: usize) -> String {
+    counted(failure_count, "failure")
 }

@@ -29,22 +29,23 @@ pub struct Screen {
 
 impl Screen {
     /// Notes a round with this timestamp, and its events.
-    pub fn add_events(&mut self, time: &str, events: &[String]) {
-        time_of_day(time).clone_into(&mut self.time);
+    pub fn add_events(&mut self, timestamp: &str, events: &[String]) {
+        time_of_day(timestamp).clone_into(&mut self.time);
         self.events.extend(events.iter().map(|event| text::printable(&format!("{}  {event}", self.time))));
         self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
     }
 
     /// Returns what overwrites the whole terminal. It changes no mode, so an interruption leaves the last view.
     pub fn draw(&self, survey: &Survey, problems: &[Finding], verdict: Vec<String>) -> String {
-        let size =
-            rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
+        let size = rustix::termios::tcgetwinsize(io::stdout())
+            .ok()
+            .filter(|size| size.ws_row > 0 && size.ws_col > 0);
         let rows = size.map_or(DEFAULT_ROWS, |size| usize::from(size.ws_row));
         let columns = size.map_or(text::columns(), |size| usize::from(size.ws_col));
         let mut frame = CURSOR_HOME.to_owned();
         for line in self.lines(survey, problems, verdict, rows - 1) {
             // Erasing comes first, because after a full line it would remove the last character.
-            frame += &format!("{ERASE_LINE}{}\n", text::cut(&line, columns));
+            frame += &format!("{ERASE_LINE}{}\n", text::truncate_to_width(&line, columns));
         }
         frame + ERASE_BELOW
     }
@@ -60,21 +61,21 @@ impl Screen {
         let mut lines = text::overview(survey);
         footer.extend([String::new(), format!("events until {} UTC:", self.time)]);
         let rows_for_problems = rows.saturating_sub(footer.len() + self.events.len().min(EVENTS_MIN));
-        for (shown, problem) in problems.iter().enumerate() {
-            let mut next = text::finding(problem);
-            let remaining = problems.len() - shown;
+        for (shown_count, problem) in problems.iter().enumerate() {
+            let mut finding_lines = text::finding(problem);
+            let remaining_count = problems.len() - shown_count;
             // If more problems follow, one line must stay free to say so.
-            let reserved = if remaining > 1 { 1 } else { 0 };
-            if shown > 0 && lines.len() + next.len() + reserved > rows_for_problems {
-                lines.push(format!("{}: see `health`", counted(remaining, "more finding")));
+            let reserved_rows = if remaining_count > 1 { 1 } else { 0 };
+            if shown_count > 0 && lines.len() + finding_lines.len() + reserved_rows > rows_for_problems {
+                lines.push(format!("{}: see `health`", counted(remaining_count, "more finding")));
                 break;
             }
-            lines.append(&mut next);
+            lines.append(&mut finding_lines);
         }
         lines.append(&mut footer);
         let rows_for_events = rows.saturating_sub(lines.len());
-        let hidden = self.events.len().saturating_sub(rows_for_events);
-        lines.extend_from_slice(&self.events[hidden..]);
+        let hidden_event_count = self.events.len().saturating_sub(rows_for_events);
+        lines.extend_from_slice(&self.events[hidden_event_count..]);
         lines.truncate(rows);
         lines
     }

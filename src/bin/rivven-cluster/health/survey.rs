@@ -20,7 +20,7 @@ pub struct Survey {
     /// The wall clock of this host at the end of the round, in Unix seconds.
     pub now: u64,
     /// The expiry of the command's certificate, in Unix seconds.
-    pub own_expiry: Option<u64>,
+    pub certificate_expires_at: Option<u64>,
 }
 
 /// No node has listed the members.
@@ -35,7 +35,7 @@ pub struct Surveyor {
     cluster: ClusterName,
     /// The addresses of the members, or those of the file until a member has answered.
     addresses: Vec<PeerName>,
-    own_expiry: Option<u64>,
+    certificate_expires_at: Option<u64>,
 }
 
 /// The condition of a member, in one word.
@@ -63,9 +63,9 @@ impl Surveyor {
     pub fn open(access: &Access, timeout: Duration) -> Result<Surveyor, Failure> {
         let cluster = access.cluster()?;
         Ok(Surveyor {
-            client: access.client_with(timeout)?.with_timeout(timeout),
+            client: access.client_with_default_timeout(timeout)?.with_timeout(timeout),
             cluster: cluster.credentials.identity().cluster.clone(),
-            own_expiry: cluster.credentials.expires(),
+            certificate_expires_at: cluster.credentials.expires(),
             addresses: cluster.addresses,
         })
     }
@@ -79,7 +79,12 @@ impl Surveyor {
         if let Ok(health) = &health {
             self.addresses = health.members.iter().filter_map(|member| member.address.clone()).collect();
         }
-        Ok(Survey { cluster: self.cluster.clone(), health, now: unix_now(), own_expiry: self.own_expiry })
+        Ok(Survey {
+            cluster: self.cluster.clone(),
+            health,
+            now: unix_now(),
+            certificate_expires_at: self.certificate_expires_at,
+        })
     }
 
     /// Asks the cluster once. The outer error is a refusal, and the inner one an outage.
@@ -101,7 +106,7 @@ impl Surveyor {
             });
         }
         let mut addresses = requests.join_all().await;
-        addresses.sort_by(|(one, _), (other, _)| one.cmp(other));
+        addresses.sort_by(|(first_address, _), (second_address, _)| first_address.cmp(second_address));
         Ok(Err(Outage { error, addresses }))
     }
 
@@ -112,39 +117,41 @@ impl Surveyor {
 
 /// Returns whether the client has spent its time on a node that has failed or is cut off, although another one could answer.
 fn has_missed_a_node(health: &Result<ClusterHealth, Outage>) -> bool {
-    let leads = |member: &MemberHealth| {
+    let claims_to_lead = |member: &MemberHealth| {
         let raft = member.status.as_ref().and_then(|status| status.raft.as_ref());
         member.not_ready.is_none() && raft.is_some_and(|raft| raft.leader == Some(member.node))
     };
     match health {
-        Ok(health) => health.leader.is_none() && health.members.iter().any(leads),
-        Err(outage) => {
-            outage.addresses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.raft.is_some()))
-        }
+        Ok(health) => health.leader.is_none() && health.members.iter().any(claims_to_lead),
+        Err(outage) => outage
+            .addresses
+            .iter()
+            .any(|(_, status)| status.as_ref().is_ok_and(|status| status.raft.is_some())),
     }
 }
 
 /// Returns the used part of the file system, as `df` does.
 pub fn disk_percent(vitals: &Vitals) -> Option<u128> {
-    let used = u128::from(vitals.disk_used_bytes?);
-    let total = used + u128::from(vitals.disk_free_bytes?);
-    (total > 0).then(|| (used * 100).div_ceil(total))
+    let used_bytes = u128::from(vitals.disk_used_bytes?);
+    let total_bytes = used_bytes + u128::from(vitals.disk_free_bytes?);
+    (total_bytes > 0).then(|| (used_bytes * 100).div_ceil(total_bytes))
 }
 
 impl State {
     pub fn of(health: &ClusterHealth, member: &MemberHealth) -> State {
-        let record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
-        let has_replicas = || Placement::of(health, member.node).is_some_and(|it| it.replicas > 0);
+        let node_record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
+        let has_replicas =
+            || Placement::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
         if member.status.is_none() {
             return State::Down;
         }
         if member.not_ready.is_some() {
             return State::Unready;
         }
-        match record {
-            Some(record) if record.is_draining && has_replicas() => State::Draining,
-            Some(record) if record.is_draining => State::Drained,
-            Some(record) if record.state == NodeState::Fenced => State::Fenced,
+        match node_record {
+            Some(node_record) if node_record.is_draining && has_replicas() => State::Draining,
+            Some(node_record) if node_record.is_draining => State::Drained,
+            Some(node_record) if node_record.state == NodeState::Fenced => State::Fenced,
             Some(_) | None => State::Ready,
         }
     }

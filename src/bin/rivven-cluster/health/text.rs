@@ -19,8 +19,8 @@ const ADDRESS_COLUMN: usize = 2;
 const ADDRESS_WIDTH_MIN: usize = 8;
 /// The columns with numbers.
 const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
-const GAP: &str = "  ";
-const UNKNOWN: &str = "-";
+const COLUMN_GAP: &str = "  ";
+const UNKNOWN_CELL: &str = "-";
 
 /// Returns the width of the view.
 pub fn columns() -> usize {
@@ -43,7 +43,7 @@ pub fn overview(survey: &Survey) -> Vec<String> {
     let Ok(health) = &survey.health else {
         return vec![format!("cluster {}: no member answers", survey.cluster), String::new()];
     };
-    let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), GAP);
+    let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), COLUMN_GAP);
     lines.push(String::new());
     lines.extend(table(health));
     lines.push(String::new());
@@ -56,41 +56,42 @@ pub fn finding(finding: &Finding) -> Vec<String> {
         Severity::Problem => "PROBLEM",
         Severity::Note => "NOTE",
     };
-    let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), GAP);
-    lines.extend(wrap(&format!("{GAP}next: {}", finding.next), "        "));
+    let mut lines = wrap(&format!("{label} {}: {}", finding.kind, finding.message), COLUMN_GAP);
+    lines.extend(wrap(&format!("{COLUMN_GAP}next: {}", finding.next), "        "));
     lines.push(String::new());
     lines
 }
 
 pub fn verdict(survey: &Survey) -> Vec<String> {
     let Ok(health) = &survey.health else { return vec!["healthy: no".to_owned()] };
-    let mut tolerates = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
-    let needed = health.members.iter().find_map(|member| Some((member.node, member.stop_obstacle.as_ref()?)));
-    if let Some((node, obstacle)) = needed
+    let mut tolerance_line = format!("tolerates: {}", counted(health.tolerated_failures, "failure"));
+    let indispensable_member =
+        health.members.iter().find_map(|member| Some((member.node, member.stop_obstacle.as_ref()?)));
+    if let Some((node, obstacle)) = indispensable_member
         && health.leader.is_some()
     {
-        tolerates += &format!("; node {node} cannot stop, because {obstacle}");
+        tolerance_line += &format!("; node {node} cannot stop, because {obstacle}");
     }
     let mut lines = Vec::new();
     let ClusterHealth { leaderless, under_replicated, .. } = health;
     if leaderless + under_replicated > 0 {
-        let racks = if health.crowded.is_empty() { "" } else { ", or in too few racks" };
+        let racks_suffix = if health.crowded.is_empty() { "" } else { ", or in too few racks" };
         let text = format!(
-            "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks}"
+            "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing{racks_suffix}"
         );
-        lines.extend(wrap(&text, GAP));
+        lines.extend(wrap(&text, COLUMN_GAP));
     }
-    lines.extend(wrap(&tolerates, GAP));
+    lines.extend(wrap(&tolerance_line, COLUMN_GAP));
     lines.push(format!("healthy: {}", yes_or_no(health.is_healthy())));
     lines
 }
 
 fn headline(health: &ClusterHealth) -> String {
     let mut facts = vec![leadership(health)];
-    let learners = health.members.iter().filter(|member| member.part == Part::Learner).count();
-    facts.push(counted(health.members.len() - learners, "voter"));
-    if learners > 0 {
-        facts.push(counted(learners, "learner"));
+    let learner_count = health.members.iter().filter(|member| member.part == Part::Learner).count();
+    facts.push(counted(health.members.len() - learner_count, "voter"));
+    if learner_count > 0 {
+        facts.push(counted(learner_count, "learner"));
     }
     if let Some(metadata) = &health.metadata
         && metadata.partitions() > 0
@@ -117,25 +118,25 @@ fn table(health: &ClusterHealth) -> Vec<String> {
     rows.extend(health.members.iter().map(|member| row(health, member)));
     let mut widths: [usize; TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
-    let total = widths.iter().sum::<usize>() + GAP.len() * (widths.len() - 1);
-    let excess_width = total.saturating_sub(columns());
+    let table_width = widths.iter().sum::<usize>() + COLUMN_GAP.len() * (widths.len() - 1);
+    let excess_width = table_width.saturating_sub(columns());
     widths[ADDRESS_COLUMN] = widths[ADDRESS_COLUMN].saturating_sub(excess_width).max(ADDRESS_WIDTH_MIN);
-    let line = |row: &[String; TITLES.len()]| {
+    let format_row = |row: &[String; TITLES.len()]| {
         let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            let cell = cut(cell, width);
+            let cell = truncate_to_width(cell, width);
             if RIGHT_ALIGNED.contains(&column) {
                 format!("{cell:>width$}")
             } else {
                 format!("{cell:<width$}")
             }
         });
-        cells.collect::<Vec<_>>().join(GAP).trim_end().to_owned()
+        cells.collect::<Vec<_>>().join(COLUMN_GAP).trim_end().to_owned()
     };
-    rows.iter().map(line).collect()
+    rows.iter().map(format_row).collect()
 }
 
 fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] {
-    let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN.to_owned());
+    let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN_CELL.to_owned());
     let vitals = member.vitals();
     let release = match vitals {
         Some(vitals) => Some(printable(&vitals.release)),
@@ -151,7 +152,10 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
         State::of(health, member).name().to_owned(),
         or_unknown(release),
         or_unknown(member.lag.map(short_number)),
-        or_unknown(Placement::of(health, member.node).map(|it| format!("{}/{}", it.leads, it.replicas))),
+        or_unknown(
+            Placement::of(health, member.node)
+                .map(|placement| format!("{}/{}", placement.leads, placement.replicas)),
+        ),
         or_unknown(vitals.and_then(disk_percent).map(|percent| format!("{percent}%"))),
         or_unknown(vitals.map(|vitals| short_number(vitals.requests_per_second))),
         or_unknown(p99.map(short_time)),
@@ -176,12 +180,12 @@ fn short_time(time: Duration) -> String {
     }
 }
 
-fn yes_or_no(holds: bool) -> &'static str {
-    if holds { "yes" } else { "no" }
+fn yes_or_no(is_true: bool) -> &'static str {
+    if is_true { "yes" } else { "no" }
 }
 
 /// Shortens a text to a width.
-pub fn cut(text: &str, width: usize) -> String {
+pub fn truncate_to_width(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
@@ -190,8 +194,9 @@ pub fn cut(text: &str, width: usize) -> String {
 
 /// Escapes control characters, which a peer or a user could have put into a name.
 pub fn printable(text: &str) -> String {
-    let escape =
-        |letter: char| if letter.is_control() { letter.escape_debug().to_string() } else { letter.into() };
+    let escape = |character: char| {
+        if character.is_control() { character.escape_debug().to_string() } else { character.into() }
+    };
     text.chars().map(escape).collect()
 }
 
@@ -202,17 +207,24 @@ pub fn wrap(text: &str, indent: &str) -> Vec<String> {
 
 fn wrap_at(columns: usize, text: &str, indent: &str) -> Vec<String> {
     let text = printable(text);
-    let mut rest: Vec<char> = text.chars().collect();
+    let mut remaining_chars: Vec<char> = text.chars().collect();
     let mut lines = Vec::new();
-    while rest.len() > columns {
-        let is_quoted = |at: usize| rest[..at].iter().filter(|letter| **letter == '`').count() % 2 == 1;
-        let spaces = || (indent.len() + 1..=columns).rev().filter(|at| rest[*at] == ' ');
-        let end = spaces().find(|at| !is_quoted(*at)).or_else(|| spaces().next()).unwrap_or(columns);
-        lines.push(rest[..end].iter().collect());
-        let after_break = rest[end..].iter().copied().skip_while(|letter| *letter == ' ');
-        rest = indent.chars().chain(after_break).collect();
+    while remaining_chars.len() > columns {
+        let is_quoted = |position: usize| {
+            remaining_chars[..position].iter().filter(|character| **character == '`').count() % 2 == 1
+        };
+        let break_candidates =
+            || (indent.len() + 1..=columns).rev().filter(|position| remaining_chars[*position] == ' ');
+        let line_end = break_candidates()
+            .find(|position| !is_quoted(*position))
+            .or_else(|| break_candidates().next())
+            .unwrap_or(columns);
+        lines.push(remaining_chars[..line_end].iter().collect());
+        let after_break =
+            remaining_chars[line_end..].iter().copied().skip_while(|character| *character == ' ');
+        remaining_chars = indent.chars().chain(after_break).collect();
     }
-    lines.push(rest.into_iter().collect());
+    lines.push(remaining_chars.into_iter().collect());
     lines
 }
 
@@ -223,10 +235,12 @@ mod tests {
     #[test]
     fn wrapping_keeps_a_command_together_and_escapes_control_characters() {
         let first = "x".repeat(90);
-        let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), GAP);
+        let lines = wrap_at(100, &format!("{first} `member cancel 4` \x1b[2J"), COLUMN_GAP);
         assert_eq!(lines, [&first, "  `member cancel 4` \\u{1b}[2J"]);
-        let lengths: Vec<usize> =
-            wrap_at(100, &"ü".repeat(250), GAP).iter().map(|line| line.chars().count()).collect();
+        let lengths: Vec<usize> = wrap_at(100, &"ü".repeat(250), COLUMN_GAP)
+            .iter()
+            .map(|format_row| format_row.chars().count())
+            .collect();
         assert_eq!(lengths, [100, 100, 54]);
     }
 

@@ -15,7 +15,7 @@ use super::survey::Surveyor;
 use super::text;
 use crate::clock::timestamp;
 use crate::output::Failure;
-use crate::waiting::announced;
+use crate::waiting::with_wait_notice;
 
 /// Pause between two rounds, and the time after which a round is late.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -31,12 +31,12 @@ struct Round<'a> {
 
 /// Runs until the process is interrupted or its output is closed.
 pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
-    let is_terminal =
-        io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
+    let is_terminal = io::stdout().is_terminal()
+        && std::env::var_os("TERM").is_none_or(|terminal_type| terminal_type != "dumb");
     let mut screen = (is_terminal && !json).then(Screen::default);
     let mut changes = Changes::default();
-    let mut survey = announced("all members to answer", surveyor.survey()).await?;
-    let mut is_first = true;
+    let mut survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
+    let mut is_first_round = true;
     loop {
         let time = timestamp();
         let problems = problems::find(&survey);
@@ -48,26 +48,27 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
             let round = Round { time: &time, report: Report::new(&survey, &problems), events: &events };
             serde_json::to_string(&round)? + "\n"
         } else {
-            let mut lines = if is_first { text::view(&survey, &problems) } else { Vec::new() };
+            let mut lines = if is_first_round { text::view(&survey, &problems) } else { Vec::new() };
             lines.extend(events.iter().flat_map(|event| text::wrap(&format!("{time}  {event}"), "  ")));
             lines.iter().map(|line| format!("{line}\n")).collect()
         };
         if !write(&output) {
             return Ok(());
         }
-        is_first = false;
+        is_first_round = false;
         let shown_at = Instant::now();
         sleep(INTERVAL).await;
         let mut round = pin!(surveyor.survey());
         survey = loop {
-            if let Ok(next) = timeout(INTERVAL, &mut round).await {
-                break next?;
+            if let Ok(next_survey) = timeout(INTERVAL, &mut round).await {
+                break next_survey?;
             }
             // The last verdict must not stay on the screen while the cluster fails.
             if let Some(screen) = &screen {
-                let age = shown_at.elapsed().as_secs();
-                let late = format!("waiting for a node that does not answer; this view is {age} s old");
-                write(&screen.draw(&survey, &problems, vec![late]));
+                let age_seconds = shown_at.elapsed().as_secs();
+                let delay_notice =
+                    format!("waiting for a node that does not answer; this view is {age_seconds} s old");
+                write(&screen.draw(&survey, &problems, vec![delay_notice]));
             }
         };
     }
@@ -76,5 +77,5 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
 /// Returns `false` if the output is closed.
 fn write(text: &str) -> bool {
     let mut output = io::stdout().lock();
-    crate::output::check_write(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
+    crate::output::record_write_result(output.write_all(text.as_bytes()).and_then(|()| output.flush()))
 }

@@ -10,7 +10,7 @@ use super::json::Encoding;
 use crate::output;
 
 /// Exit code if a key or leader does not exist, or if the condition of a transaction does not hold.
-pub const ABSENT: u8 = 3;
+pub const EXIT_ABSENT: u8 = 3;
 
 /// Format of keys and values in the output.
 #[derive(clap::Args)]
@@ -44,7 +44,7 @@ pub(super) fn line(fields: &[&[u8]]) -> Vec<u8> {
 /// Prints any bytes at once. Returns false once the reader has closed the pipe.
 pub fn print_bytes(bytes: &[u8]) -> bool {
     let mut out = io::stdout().lock();
-    output::check_write(out.write_all(bytes).and_then(|()| out.flush()))
+    output::record_write_result(out.write_all(bytes).and_then(|()| out.flush()))
 }
 
 /// Returns the bytes of an argument.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::output::Failure;
 
-/// Describes the form of a [`Document`] to users.
+/// Describes the form of a [`TransactionDocument`] to users.
 pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. All three fields are optional:
 
   conditions   keys, with one or more tests: "exists" (true or false), "value", or a log index: "created_at",
@@ -38,7 +38,7 @@ pub enum Encoding {
 /// A transaction, as users write it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Document {
+pub struct TransactionDocument {
     #[serde(default)]
     conditions: Vec<Condition>,
     #[serde(default)]
@@ -74,9 +74,9 @@ enum Keys {
     Prefix(String),
 }
 
-impl Document {
+impl TransactionDocument {
     /// Parses a transaction. The error names the place of a wrong or unknown key.
-    pub fn parse(json: &[u8]) -> Result<Document, Failure> {
+    pub fn parse(json: &[u8]) -> Result<TransactionDocument, Failure> {
         let mut json = serde_json::Deserializer::from_slice(json);
         let document = serde_path_to_error::deserialize(&mut json)?;
         json.end()?;
@@ -87,11 +87,11 @@ impl Document {
     pub fn transaction(self, encoding: Encoding) -> Result<Transaction, Failure> {
         let mut transaction = Transaction::new();
         for condition in self.conditions {
-            let name = condition.key.clone();
+            let key_name = condition.key.clone();
             let (key, tests) = condition.tests(encoding)?;
             if tests.is_empty() {
                 return Err(Failure(format!(
-                    "the condition for key {name:?} has no test: add \"exists\", \"value\" or an index"
+                    "the condition for key {key_name:?} has no test: add \"exists\", \"value\" or an index"
                 )));
             }
             transaction.conditions.extend(tests.into_iter().map(|test| (key.clone(), test)));
@@ -153,7 +153,7 @@ pub struct KeyList {
 pub struct Key {
     key: String,
     #[serde(flatten)]
-    stored: Stored,
+    stored: EntryJson,
     /// Number of times that the key was set, if the cluster has counted them.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
@@ -168,7 +168,7 @@ impl Key {
 
 /// The entry of a key.
 #[derive(Serialize)]
-struct Stored {
+struct EntryJson {
     /// `None` if only keys are wanted.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
@@ -179,27 +179,27 @@ struct Stored {
 
 /// A change of a key.
 #[derive(Serialize)]
-pub struct Changed {
+pub struct ChangeJson {
     at: LogIndex,
     key: String,
-    before: Option<Stored>,
-    after: Option<Stored>,
+    before: Option<EntryJson>,
+    after: Option<EntryJson>,
 }
 
 /// The result of a transaction.
 #[derive(Serialize)]
-pub struct Executed {
+pub struct TransactionResult {
     /// Whether all conditions held.
     is_met: bool,
     at: LogIndex,
-    outcomes: Vec<Effect>,
+    outcomes: Vec<OperationResult>,
 }
 
 /// The result of an operation, under the name of the operation.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Effect {
-    Put { before: Option<Stored> },
+enum OperationResult {
+    Put { before: Option<EntryJson> },
     Delete { count: u64 },
     Get { keys: Vec<Key>, next: Option<String> },
 }
@@ -229,29 +229,31 @@ impl Encoding {
 
     /// Returns a key without its value.
     pub fn key_only(self, (key, entry): &(Bytes, Entry)) -> Key {
-        Key { key: self.encode(key), stored: Stored { value: None, ..self.stored(entry) }, version: None }
+        Key { key: self.encode(key), stored: EntryJson { value: None, ..self.stored(entry) }, version: None }
     }
 
     /// Returns a change of a key.
-    pub fn changed(self, change: &Change<Entry>) -> Changed {
+    pub fn change_json(self, change: &Change<Entry>) -> ChangeJson {
         let stored = |entry: &Option<Entry>| entry.as_ref().map(|entry| self.stored(entry));
         let before = stored(&change.before);
         let after = stored(&change.after);
-        Changed { at: change.at, key: self.encode(&change.key), before, after }
+        ChangeJson { at: change.at, key: self.encode(&change.key), before, after }
     }
 
     /// Returns the result of a transaction.
-    pub fn executed(self, done: &Transacted) -> Result<Executed, Failure> {
-        let outcomes: Result<Vec<Effect>, Failure> =
-            done.outcomes.iter().map(|outcome| self.effect(outcome)).collect();
-        Ok(Executed { is_met: done.is_met, at: done.at, outcomes: outcomes? })
+    pub fn transaction_result(self, transacted: &Transacted) -> Result<TransactionResult, Failure> {
+        let outcomes: Result<Vec<OperationResult>, Failure> =
+            transacted.outcomes.iter().map(|outcome| self.effect(outcome)).collect();
+        Ok(TransactionResult { is_met: transacted.is_met, at: transacted.at, outcomes: outcomes? })
     }
 
-    fn effect(self, outcome: &Outcome) -> Result<Effect, Failure> {
+    fn effect(self, outcome: &Outcome) -> Result<OperationResult, Failure> {
         Ok(match outcome {
-            Outcome::Put(before) => Effect::Put { before: before.as_ref().map(|entry| self.stored(entry)) },
-            Outcome::Deleted(count) => Effect::Delete { count: *count },
-            Outcome::Scanned(page) => Effect::Get {
+            Outcome::Put(before) => {
+                OperationResult::Put { before: before.as_ref().map(|entry| self.stored(entry)) }
+            }
+            Outcome::Deleted(count) => OperationResult::Delete { count: *count },
+            Outcome::Scanned(page) => OperationResult::Get {
                 keys: page.entries.iter().map(|entry| self.key(entry)).collect(),
                 next: page.next.as_ref().map(|next| self.encode(next)),
             },
@@ -263,10 +265,10 @@ impl Encoding {
         })
     }
 
-    fn stored(self, entry: &Entry) -> Stored {
+    fn stored(self, entry: &Entry) -> EntryJson {
         let Entry { value, created, modified, session } = entry;
         let value = Some(self.encode(value));
-        Stored { value, created: *created, modified: *modified, session: *session }
+        EntryJson { value, created: *created, modified: *modified, session: *session }
     }
 }
 
@@ -276,14 +278,15 @@ mod tests {
 
     fn problem(json: &str, encoding: Encoding) -> String {
         let transaction =
-            Document::parse(json.as_bytes()).and_then(|document| document.transaction(encoding));
+            TransactionDocument::parse(json.as_bytes()).and_then(|document| document.transaction(encoding));
         transaction.unwrap_err().to_string()
     }
 
     #[test]
     fn the_example_in_the_help_is_a_transaction() {
         let example = &TRANSACTION_HELP[TRANSACTION_HELP.find("  {\n").unwrap()..];
-        let transaction = Document::parse(example.as_bytes()).unwrap().transaction(Encoding::Text).unwrap();
+        let transaction =
+            TransactionDocument::parse(example.as_bytes()).unwrap().transaction(Encoding::Text).unwrap();
         let expected = Transaction::new()
             .when("from", Test::Value("100".into()))
             .when("closed", Test::Absent)

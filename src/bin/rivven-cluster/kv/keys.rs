@@ -52,13 +52,15 @@ impl Keys {
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Keys, clap::Error> {
         let RawKeys { key, prefix } = RawKeys::from_arg_matches(matches)?;
-        let missing = |message| clap::Error::raw(ErrorKind::MissingRequiredArgument, message);
+        let missing_argument = |message| clap::Error::raw(ErrorKind::MissingRequiredArgument, message);
         // `prefix` is `Some(None)` for `--prefix` without a value.
         match (key, prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
             (None, Some(Some(prefix))) | (Some(prefix), Some(None)) => Ok(Keys::Prefix(prefix)),
-            (None, None) => Err(missing("name a key, or use `--prefix <PREFIX>`\n")),
-            (None, Some(None)) => Err(missing("`--prefix` needs a value; `--prefix ''` selects all keys\n")),
+            (None, None) => Err(missing_argument("name a key, or use `--prefix <PREFIX>`\n")),
+            (None, Some(None)) => {
+                Err(missing_argument("`--prefix` needs a value; `--prefix ''` selects all keys\n"))
+            }
             (Some(_), Some(Some(_))) => Err(clap::Error::raw(
                 ErrorKind::ArgumentConflict,
                 "name either a key or `--prefix <PREFIX>`, not both\n",

@@ -20,7 +20,7 @@ use rivven_cluster::kv::Range;
 use rivven_cluster::quic::Client;
 
 use self::format::Format;
-pub use self::format::{ABSENT, bytes, print_bytes};
+pub use self::format::{EXIT_ABSENT, bytes, print_bytes};
 use self::json::TRANSACTION_HELP;
 use self::keys::Keys;
 use self::read::Pages;
@@ -185,7 +185,7 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             let key_count = read::list(pages, keys_only, format).await?;
             if key_count == 0 {
                 eprintln!("error: no key has the prefix {prefix:?}");
-                return Ok(ExitCode::from(ABSENT));
+                return Ok(ExitCode::from(EXIT_ABSENT));
             }
         }
         Action::Put { key, value, ttl, json, .. } => {

@@ -8,7 +8,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Page, Range, Refusal, SCANNED_MAX, Scan};
 use rivven_cluster::quic::{Client, ClientError};
 
-use super::format::{ABSENT, Format, bytes, line, print_bytes};
+use super::format::{EXIT_ABSENT, Format, bytes, line, print_bytes};
 use super::json::KeyList;
 use crate::output::{Failure, print_json};
 
@@ -19,21 +19,21 @@ pub(super) async fn get(
     raw: bool,
     format: &Format,
 ) -> Result<ExitCode, Failure> {
-    let page = Pages::open(client, Range::key(bytes(key)), at).await?.next().await.map_err(explain)?;
-    let Some(found) = page.as_ref().and_then(|page| page.entries.first()) else {
+    let page = Pages::open(client, Range::key(bytes(key)), at).await?.next().await.map_err(read_failure)?;
+    let Some(key_and_entry) = page.as_ref().and_then(|page| page.entries.first()) else {
         match at {
             Some(at) => eprintln!("error: key {key:?} did not exist at index {at}"),
             None => eprintln!("error: key {key:?} does not exist"),
         }
-        return Ok(ExitCode::from(ABSENT));
+        return Ok(ExitCode::from(EXIT_ABSENT));
     };
-    let (_, entry) = found;
+    let (_, entry) = key_and_entry;
     let value = &entry.value[..];
     match format.encoding() {
         Some(encoding) => {
             // The history has no versions, and nodes of earlier releases do not count them.
             let version = if at.is_none() { client.version(bytes(key)).await.ok() } else { None };
-            print_json(&encoding.key(found).with_version(version))?;
+            print_json(&encoding.key(key_and_entry).with_version(version))?;
         }
         None if raw => {
             print_bytes(value);
@@ -48,9 +48,9 @@ pub(super) async fn get(
 /// Prints keys, and returns how many it has read.
 pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
     let Some(encoding) = format.encoding() else {
-        let mut count = 0;
-        while let Some(page) = pages.next().await.map_err(explain)? {
-            count += page.entries.len();
+        let mut key_count = 0;
+        while let Some(page) = pages.next().await.map_err(read_failure)? {
+            key_count += page.entries.len();
             let mut lines = Vec::new();
             for (key, Entry { value, .. }) in &page.entries {
                 let fields = [&key[..], &value[..]];
@@ -60,16 +60,16 @@ pub(super) async fn list(mut pages: Pages<'_>, keys_only: bool, format: &Format)
                 break;
             }
         }
-        return Ok(count);
+        return Ok(key_count);
     };
-    let mut listing = KeyList { at: None, keys: Vec::new() };
-    while let Some(page) = pages.next().await.map_err(explain)? {
-        listing.at.get_or_insert(page.at);
+    let mut key_list = KeyList { at: None, keys: Vec::new() };
+    while let Some(page) = pages.next().await.map_err(read_failure)? {
+        key_list.at.get_or_insert(page.at);
         let key = |entry| if keys_only { encoding.key_only(entry) } else { encoding.key(entry) };
-        listing.keys.extend(page.entries.iter().map(key));
+        key_list.keys.extend(page.entries.iter().map(key));
     }
-    print_json(&listing)?;
-    Ok(listing.keys.len())
+    print_json(&key_list)?;
+    Ok(key_list.keys.len())
 }
 
 /// The number of keys that may be read without `--limit`.
@@ -83,12 +83,12 @@ pub(super) struct Pages<'a> {
     /// Whether the user has chosen the index. Otherwise the pages continue at a later one if it is compacted.
     is_pinned: bool,
     /// Number of keys that may still be read.
-    remaining: usize,
+    remaining_keys: usize,
 }
 
 impl<'a> Pages<'a> {
     pub(super) fn current(client: &'a Client, range: Range) -> Pages<'a> {
-        Pages { client, next_scan: Some(Scan::of(range)), is_pinned: false, remaining: UNLIMITED }
+        Pages { client, next_scan: Some(Scan::of(range)), is_pinned: false, remaining_keys: UNLIMITED }
     }
 
     /// Reads at a log index, or else the current keys.
@@ -100,19 +100,19 @@ impl<'a> Pages<'a> {
         if at.is_some() {
             // A scan returns the current keys for an index in the future, and for any index before the store has a history.
             // Opening a watch rejects the former, and starts the history.
-            drop(client.watch(range.clone(), at).await.map_err(explain)?);
+            drop(client.watch(range.clone(), at).await.map_err(read_failure)?);
         }
-        let first = Scan { at, ..Scan::of(range) };
-        Ok(Pages { client, next_scan: Some(first), is_pinned: at.is_some(), remaining: UNLIMITED })
+        let first_scan = Scan { at, ..Scan::of(range) };
+        Ok(Pages { client, next_scan: Some(first_scan), is_pinned: at.is_some(), remaining_keys: UNLIMITED })
     }
 
-    pub(super) fn limited_to(self, keys: usize) -> Pages<'a> {
-        Pages { remaining: keys, ..self }
+    pub(super) fn limited_to(self, key_limit: usize) -> Pages<'a> {
+        Pages { remaining_keys: key_limit, ..self }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
         let Some(scan) = self.next_scan.take() else { return Ok(None) };
-        let scan = Scan { limit: self.remaining.min(SCANNED_MAX), ..scan };
+        let scan = Scan { limit: self.remaining_keys.min(SCANNED_MAX), ..scan };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) if !self.is_pinned => {
                 eprintln!(
@@ -122,25 +122,31 @@ impl<'a> Pages<'a> {
             }
             page => page?,
         };
-        self.remaining = self.remaining.saturating_sub(page.entries.len());
-        if let Some(next) = page.next.clone()
-            && self.remaining > 0
+        self.remaining_keys = self.remaining_keys.saturating_sub(page.entries.len());
+        if let Some(next_key) = page.next.clone()
+            && self.remaining_keys > 0
         {
-            self.next_scan = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next)) });
+            self.next_scan = Some(Scan { at: Some(page.at), ..Scan::of(scan.range.starting_at(next_key)) });
         }
         Ok(Some(page))
     }
 }
 
 /// Words the failure of a read at an index. The message of the library speaks of watches.
-fn explain(error: ClientError) -> Failure {
-    let ClientError::Refused(Refusal::Compacted(Compacted { after, kept })) = error else {
+fn read_failure(error: ClientError) -> Failure {
+    let ClientError::Refused(Refusal::Compacted(Compacted { after: requested_index, kept: nearest_index })) =
+        error
+    else {
         return error.into();
     };
-    // `kept` is the nearest index at which a read is possible.
-    if after > kept {
-        Failure(format!("cannot read at index {after}: the cluster's log ends at index {kept}"))
+    // `nearest_index` is the nearest index at which a read is possible.
+    if requested_index > nearest_index {
+        Failure(format!(
+            "cannot read at index {requested_index}: the cluster's log ends at index {nearest_index}"
+        ))
     } else {
-        Failure(format!("cannot read at index {after}: the history of the keys begins at index {kept}"))
+        Failure(format!(
+            "cannot read at index {requested_index}: the history of the keys begins at index {nearest_index}"
+        ))
     }
 }

@@ -31,12 +31,12 @@ pub(super) async fn watch(
     client.scan(Scan { limit: 1, ..Scan::of(range.clone()) }).await?;
     let mut watch = client.watch(range.clone(), after).await?;
     // The failure that was reported last: `Some(None)` for an outage, and `Some(Some(_))` for a denial.
-    let mut reported = None;
-    let mut is_behind = false;
-    let mut printed = BTreeSet::new();
+    let mut reported_failure = None;
+    let mut needs_resync = false;
+    let mut printed_keys = BTreeSet::new();
     loop {
-        let next = if is_behind {
-            match resync(client, &range, &printed).await {
+        let next_changes = if needs_resync {
+            match resync(client, &range, &printed_keys).await {
                 Ok((changes, new_watch)) => {
                     watch = new_watch;
                     Ok(changes)
@@ -46,20 +46,20 @@ pub(super) async fn watch(
         } else {
             watch.next().await.map(|batch| batch.changes)
         };
-        let changes = match next {
+        let changes = match next_changes {
             Ok(changes) => changes,
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                if !is_behind {
+                if !needs_resync {
                     eprintln!(
                         "some changes are missing because the history was compacted; printing the current value of every key"
                     );
                 }
-                is_behind = true;
+                needs_resync = true;
                 continue;
             }
             Err(error) if matches!(error, ClientError::Unavailable(_)) || error.denial().is_some() => {
-                if reported != Some(error.denial()) {
-                    reported = Some(error.denial());
+                if reported_failure != Some(error.denial()) {
+                    reported_failure = Some(error.denial());
                     eprintln!("cannot watch, retrying: {error}");
                 }
                 sleep(RETRY_INTERVAL).await;
@@ -67,21 +67,21 @@ pub(super) async fn watch(
             }
             Err(error) => return Err(error.into()),
         };
-        reported = None;
-        is_behind = false;
+        reported_failure = None;
+        needs_resync = false;
         let mut lines = Vec::new();
         for change in &changes {
             if change.after.is_some() {
-                printed.insert(change.key.clone());
+                printed_keys.insert(change.key.clone());
             } else {
-                printed.remove(&change.key);
+                printed_keys.remove(&change.key);
             }
             match format.encoding() {
                 Some(encoding) => {
-                    serde_json::to_writer(&mut lines, &encoding.changed(change))?;
+                    serde_json::to_writer(&mut lines, &encoding.change_json(change))?;
                     lines.push(b'\n');
                 }
-                None => lines.extend(describe(change)),
+                None => lines.extend(change_line(change)),
             }
         }
         if !lines.is_empty() && !print_bytes(&lines) {
@@ -95,24 +95,24 @@ pub(super) async fn watch(
 async fn resync(
     client: &Client,
     range: &Range,
-    printed: &BTreeSet<Bytes>,
+    printed_keys: &BTreeSet<Bytes>,
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
     let mut pages = Pages::current(client, range.clone());
     let mut changes = Vec::new();
     let mut at = LogIndex::default();
-    let mut deleted = printed.clone();
+    let mut deleted_keys = printed_keys.clone();
     while let Some(page) = pages.next().await? {
         at = page.at;
         for (key, entry) in page.entries {
-            deleted.remove(&key);
+            deleted_keys.remove(&key);
             changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
         }
     }
-    changes.extend(deleted.into_iter().map(|key| Change { at, key, before: None, after: None }));
+    changes.extend(deleted_keys.into_iter().map(|key| Change { at, key, before: None, after: None }));
     Ok((changes, client.watch(range.clone(), Some(at)).await?))
 }
 
-fn describe(change: &Change<Entry>) -> Vec<u8> {
+fn change_line(change: &Change<Entry>) -> Vec<u8> {
     let at = change.at.to_string();
     let key = &change.key[..];
     match &change.after {

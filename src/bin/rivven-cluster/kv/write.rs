@@ -17,8 +17,8 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::wire::FRAME_BYTES_MAX;
 use serde_json::json;
 
-use super::format::{ABSENT, Format, bytes, line, print_bytes};
-use super::json::{Document, Encoding};
+use super::format::{EXIT_ABSENT, Format, bytes, line, print_bytes};
+use super::json::{Encoding, TransactionDocument};
 use super::keys::Keys;
 use crate::confirm::Confirmation;
 use crate::output::{Failure, print_json};
@@ -46,12 +46,12 @@ pub(super) async fn put(
 /// Writes a key in a session that is never renewed.
 async fn put_ephemeral(client: &Client, put: Operation, ttl: Duration) -> Result<LogIndex, ClientError> {
     let session = client.open_session(ttl).await?;
-    let done = session.transact(&Transaction::new().then(put)).await;
-    if let Err(ClientError::Rejected(_) | ClientError::Refused(_)) = &done {
+    let transacted = session.transact(&Transaction::new().then(put)).await;
+    if let Err(ClientError::Rejected(_) | ClientError::Refused(_)) = &transacted {
         // The session has no key, and would count against the client's quota until it expires.
         let _ = session.end().await;
     }
-    Ok(done?.at)
+    Ok(transacted?.at)
 }
 
 pub(super) async fn delete(
@@ -76,7 +76,7 @@ async fn confirm_deletion(
     range: &Range,
     confirmation: &Confirmation,
 ) -> Result<(), Failure> {
-    let loss = if *range == Range::all() {
+    let loss_description = if *range == Range::all() {
         "The prefix is empty, so this deletes ALL keys"
     } else if *range == Range::prefix(SYSTEM_PREFIX) {
         "This deletes ALL locks, elections, services and positions of consumer groups"
@@ -88,29 +88,30 @@ async fn confirm_deletion(
     }
     match client.count(range.clone()).await? {
         0 => Ok(()),
-        count => confirmation.ask(&format!("{loss}: {}.", counted(count, "key"))),
+        count => confirmation.ask(&format!("{loss_description}: {}.", counted(count, "key"))),
     }
 }
 
 /// Deletes the keys of a range, which begins at `start`. Returns how many existed.
 async fn delete_range(client: &Client, start: Bytes, range: Range) -> Result<u64, Failure> {
-    let mut deleted = 0;
-    let mut part = range.clone();
+    let mut deleted_count = 0;
+    let mut current_range = range.clone();
     loop {
-        let deletion = Transaction::new().then(Operation::Delete(part.clone()));
+        let deletion = Transaction::new().then(Operation::Delete(current_range.clone()));
         match client.transact(&deletion).await {
-            Ok(done) => {
-                deleted += done.outcomes.iter().map(count_deleted).sum::<u64>();
-                if part == range {
-                    return Ok(deleted);
+            Ok(transacted) => {
+                deleted_count += transacted.outcomes.iter().map(count_deleted).sum::<u64>();
+                if current_range == range {
+                    return Ok(deleted_count);
                 }
-                part = range.clone();
+                current_range = range.clone();
             }
             Err(ClientError::Refused(Refusal::TooManyKeys)) => {
                 // The next transaction deletes only as many keys as are allowed, from the start of the range.
-                let first = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
-                let next = client.scan(first).await?.next;
-                part = next.map_or(range.clone(), |next| Range::between(start.clone(), next));
+                let first_keys = Scan { limit: DELETED_MAX, ..Scan::of(range.clone()) };
+                let next_key = client.scan(first_keys).await?.next;
+                current_range =
+                    next_key.map_or(range.clone(), |next_key| Range::between(start.clone(), next_key));
             }
             Err(error) => return Err(error.into()),
         }
@@ -128,27 +129,27 @@ pub(super) async fn transact(
     format: &Format,
 ) -> Result<ExitCode, Failure> {
     let encoding = format.encoding();
-    let parsed = Document::parse(&read(file)?)
+    let parse_result = TransactionDocument::parse(&read(file)?)
         .and_then(|document| document.transaction(encoding.unwrap_or(Encoding::Text)));
-    let transaction = parsed.map_err(|problem| Failure(format!("{}: {problem}", file.display())))?;
+    let transaction = parse_result.map_err(|problem| Failure(format!("{}: {problem}", file.display())))?;
     for operation in transaction.then.iter().chain(&transaction.otherwise) {
         if let Operation::Delete(range) = operation {
             confirm_deletion(client, range, confirmation).await?;
         }
     }
-    let done = client.transact(&transaction).await?;
+    let transacted = client.transact(&transaction).await?;
     match encoding {
-        Some(encoding) => print_json(&encoding.executed(&done)?)?,
-        None => print(&done),
+        Some(encoding) => print_json(&encoding.transaction_result(&transacted)?)?,
+        None => print(&transacted),
     }
-    Ok(if done.is_met { ExitCode::SUCCESS } else { ExitCode::from(ABSENT) })
+    Ok(if transacted.is_met { ExitCode::SUCCESS } else { ExitCode::from(EXIT_ABSENT) })
 }
 
 /// Prints the result of a transaction, and then the keys that it has read, a line each.
-fn print(done: &Transacted) {
-    let Transacted { is_met, at, outcomes } = done;
-    let holds = if *is_met { "all conditions hold" } else { "a condition does not hold" };
-    println!("{holds}; applied at index {at}");
+fn print(transacted: &Transacted) {
+    let Transacted { is_met, at, outcomes } = transacted;
+    let condition_text = if *is_met { "all conditions hold" } else { "a condition does not hold" };
+    println!("{condition_text}; applied at index {at}");
     for outcome in outcomes {
         if let Outcome::Scanned(page) = outcome {
             let lines = page.entries.iter().flat_map(|(key, entry)| line(&[&key[..], &entry.value[..]]));
@@ -166,8 +167,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         Box::new(File::open(path).map_err(|error| problem(&error))?)
     };
     let mut content = Vec::new();
-    let one_too_many = u64::try_from(FRAME_BYTES_MAX + 1)?;
-    source.take(one_too_many).read_to_end(&mut content).map_err(|error| problem(&error))?;
+    let read_limit_bytes = u64::try_from(FRAME_BYTES_MAX + 1)?;
+    source.take(read_limit_bytes).read_to_end(&mut content).map_err(|error| problem(&error))?;
     if content.len() > FRAME_BYTES_MAX {
         return Err(problem(&format_args!("larger than the request limit of {FRAME_BYTES_MAX} bytes")));
     }

@@ -20,9 +20,9 @@ use super::processes::{adopt_orphans, descendants, signal_descendants};
 /// Environment variable with the fencing token.
 const TOKEN_VARIABLE: &str = "RIVVEN_FENCING_TOKEN";
 /// Exit code if a command cannot be executed, as shells have it.
-const NOT_EXECUTABLE: u8 = 126;
+const EXIT_NOT_EXECUTABLE: u8 = 126;
 /// Exit code if a command is not found.
-const NOT_FOUND: u8 = 127;
+const EXIT_NOT_FOUND: u8 = 127;
 /// Exit code after a signal, without the number of the signal.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// Interval between two attempts to kill processes that may start others meanwhile.
@@ -42,14 +42,14 @@ pub const FORWARDED_SIGNALS: [SignalKind; 7] = [
 ];
 
 /// A command that is running below its [guard](super::guard). If this process ends, the guard kills it.
-pub struct Running {
+pub struct RunningCommand {
     guard: Child,
     has_own_group: bool,
 }
 
-impl Running {
+impl RunningCommand {
     /// Starts a command with a fencing token in its environment. The guard reports if it cannot be started.
-    pub fn start(command: &[OsString], token: u64) -> io::Result<Running> {
+    pub fn start(command: &[OsString], token: u64) -> io::Result<RunningCommand> {
         adopt_orphans()?;
         let has_own_group = File::open("/dev/tty").is_err();
         // On Linux, this is the program that runs, even if its file was replaced since.
@@ -61,11 +61,11 @@ impl Running {
         if has_own_group {
             guard.process_group(0);
         }
-        Ok(Running { guard: guard.spawn()?, has_own_group })
+        Ok(RunningCommand { guard: guard.spawn()?, has_own_group })
     }
 
     /// Waits until the command and all that it has started have ended. Returns the exit code of the command.
-    pub async fn ended(&mut self) -> io::Result<u8> {
+    pub async fn wait_for_exit(&mut self) -> io::Result<u8> {
         let status = self.guard.wait().await?;
         if status.signal().is_some() {
             self.kill_all().await;
@@ -82,46 +82,46 @@ impl Running {
         }
     }
 
-    /// Ends everything with SIGTERM, and at `until` with SIGKILL.
-    pub async fn kill(mut self, until: Instant) {
+    /// Ends everything with SIGTERM, and at `kill_at` with SIGKILL.
+    pub async fn kill(mut self, kill_at: Instant) {
         self.send(SignalKind::terminate());
-        if timeout_at(until, self.guard.wait()).await.is_err() {
+        if timeout_at(kill_at, self.guard.wait()).await.is_err() {
             self.kill_all().await;
         }
     }
 
     fn send(&self, signal: SignalKind) {
         let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { return };
-        let Some(guard) = self.guard() else { return };
-        if descendants(guard).is_empty() {
+        let Some(guard_id) = self.guard() else { return };
+        if descendants(guard_id).is_empty() {
             // The guard has not started the command yet. It ends by the signal, and never starts it.
-            if let Some(guard) = Pid::from_raw(guard) {
-                let _ = kill_process(guard, signal);
+            if let Some(guard_id) = Pid::from_raw(guard_id) {
+                let _ = kill_process(guard_id, signal);
             }
             return;
         }
-        let refusing = signal_descendants(guard, signal);
-        if !refusing.is_empty() {
-            eprintln!("error: no permission to signal processes {}", list(&refusing));
+        let denied_processes = signal_descendants(guard_id, signal);
+        if !denied_processes.is_empty() {
+            eprintln!("error: no permission to signal processes {}", format_process_ids(&denied_processes));
         }
     }
 
     /// Kills everything that the command has started, and waits until it has ended.
     async fn kill_all(&mut self) {
-        let began = Instant::now();
+        let began_at = Instant::now();
         loop {
             // Without its guard, what is left belongs to this process.
             let root = self.guard().unwrap_or(getpid().as_raw_pid());
             signal_descendants(root, Signal::KILL);
             let has_guard_exited = timeout(KILL_INTERVAL, self.guard.wait()).await.is_ok();
-            let remaining = descendants(root);
-            if has_guard_exited && remaining.is_empty() {
+            let remaining_processes = descendants(root);
+            if has_guard_exited && remaining_processes.is_empty() {
                 return;
             }
-            if began.elapsed() >= KILL_TIMEOUT {
+            if began_at.elapsed() >= KILL_TIMEOUT {
                 return eprintln!(
                     "error: these processes cannot be killed and are still running: {}",
-                    list(&remaining)
+                    format_process_ids(&remaining_processes)
                 );
             }
         }
@@ -134,13 +134,13 @@ impl Running {
     }
 }
 
-fn list(processes: &[i32]) -> String {
+fn format_process_ids(processes: &[i32]) -> String {
     processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the exit code for a command that could not be started.
 pub fn exit_code_of_failure(error: &io::Error) -> u8 {
-    if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
+    if error.kind() == ErrorKind::NotFound { EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE }
 }
 
 /// Returns the exit code of a program that ends because of a signal.

@@ -63,44 +63,49 @@ struct CommandExit {
 
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
     adopt_orphans()?;
-    follow_parent()?;
-    let own_id = getpid().as_raw_pid();
+    request_parent_death_signal()?;
+    let own_process_id = getpid().as_raw_pid();
     let parent = Pid::from_raw(options.parent);
     // `lock` passes on what the command has to know. Signals of a terminal reach the command without help.
-    let kinds = [&FORWARDED_SIGNALS[..], &[SignalKind::child()]].concat();
-    let mut signals = Signals::listen(&kinds)?;
+    let signal_kinds = [&FORWARDED_SIGNALS[..], &[SignalKind::child()]].concat();
+    let mut signals = Signals::listen(&signal_kinds)?;
     let (program, arguments) = options.command.split_first().expect("an argument is required");
-    let command = match Command::new(program).args(arguments).spawn() {
-        Ok(command) => Pid::from_child(&command),
+    let command_id = match Command::new(program).args(arguments).spawn() {
+        Ok(command_id) => Pid::from_child(&command_id),
         Err(error) => {
             eprintln!("error: cannot run {program:?}: {error}");
             return Ok(ExitCode::from(exit_code_of_failure(&error)));
         }
     };
-    let mut ended: Option<CommandExit> = None;
-    let mut is_reported = false;
+    let mut command_exit: Option<CommandExit> = None;
+    let mut has_reported_descendants = false;
     loop {
         // Reaps all children that have exited.
         loop {
             match wait(WaitOptions::NOHANG) {
-                Ok(Some((process, status))) if process == command => {
-                    ended = Some(CommandExit { code: exit_code(status), at: Instant::now() });
+                Ok(Some((process, status))) if process == command_id => {
+                    command_exit = Some(CommandExit { code: exit_code(status), at: Instant::now() });
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
                 Ok(None) => break,
                 // No child is left.
-                Err(_) => return Ok(ExitCode::from(ended.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code))),
+                Err(_) => {
+                    return Ok(ExitCode::from(command_exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code)));
+                }
             }
         }
         let is_orphaned = getppid() != parent;
         if is_orphaned {
-            signal_descendants(own_id, Signal::KILL);
+            signal_descendants(own_process_id, Signal::KILL);
         }
-        if ended.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !is_reported {
-            is_reported = true;
-            let remaining: Vec<String> = descendants(own_id).iter().map(ToString::to_string).collect();
-            let remaining = remaining.join(", ");
-            eprintln!("the command has exited, but its child processes still hold the lock: {remaining}");
+        if command_exit.is_some_and(|exit| exit.at.elapsed() >= NOTICE_DELAY) && !has_reported_descendants {
+            has_reported_descendants = true;
+            let remaining_processes: Vec<String> =
+                descendants(own_process_id).iter().map(ToString::to_string).collect();
+            let remaining_processes = remaining_processes.join(", ");
+            eprintln!(
+                "the command has exited, but its child processes still hold the lock: {remaining_processes}"
+            );
         }
         tokio::select! {
             _ = signals.next() => {}
@@ -110,7 +115,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
 }
 
 /// Asks the system for a signal when the parent of this process ends.
-fn follow_parent() -> io::Result<()> {
+fn request_parent_death_signal() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?;
     Ok(())

@@ -15,7 +15,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::access::Access;
-use crate::kv::ABSENT;
+use crate::kv::EXIT_ABSENT;
 use crate::output::{Failure, print_json};
 
 /// A holder or waiter of a lock, as `--show` prints it.
@@ -32,28 +32,28 @@ struct QueueEntry {
 
 impl From<LockPlace> for QueueEntry {
     fn from(place: LockPlace) -> QueueEntry {
-        let text = place.description.as_deref().map(String::from_utf8_lossy);
-        let (since, program) = if let Some(text) = &text
-            && let Some((since, program)) = text.split_once(' ')
+        let description = place.description.as_deref().map(String::from_utf8_lossy);
+        let (since, program) = if let Some(description) = &description
+            && let Some((since, program)) = description.split_once(' ')
             && OffsetDateTime::parse(since, &Rfc3339).is_ok()
         {
             (Some(since.to_owned()), Some(program.to_owned()))
         } else {
-            (None, text.as_deref().map(ToOwned::to_owned))
+            (None, description.as_deref().map(ToOwned::to_owned))
         };
         QueueEntry { holds: place.holds, shared: place.is_shared, token: place.token, since, program }
     }
 }
 
 /// Publishes this process as a holder or waiter, with the current time. Ignores a failure.
-pub async fn describe(lease: &Lease, command: &[OsString]) {
+pub async fn publish_description(lease: &Lease, command: &[OsString]) {
     let now = OffsetDateTime::from(SystemTime::now()).replace_nanosecond(0);
     let since = now.ok().and_then(|now| now.format(&Rfc3339).ok()).unwrap_or_default();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     // Arguments can be secret.
     let program = command.first().map(OsString::as_os_str).unwrap_or(OsStr::new("elect")).to_string_lossy();
-    let text = format!("{since} {host}, process {}: {program}", std::process::id());
-    drop(lease.set_description(text).await);
+    let description = format!("{since} {host}, process {}: {program}", std::process::id());
+    drop(lease.set_description(description).await);
 }
 
 /// Prints the holders and waiters of a lock.
@@ -69,20 +69,20 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
     } else {
         print_entries(&entries);
     }
-    Ok(if entries.is_empty() { ExitCode::from(ABSENT) } else { ExitCode::SUCCESS })
+    Ok(if entries.is_empty() { ExitCode::from(EXIT_ABSENT) } else { ExitCode::SUCCESS })
 }
 
 fn print_entries(entries: &[QueueEntry]) {
-    for place in entries {
-        let state = match place {
+    for entry in entries {
+        let state = match entry {
             QueueEntry { holds: true, shared: false, .. } => "held",
             QueueEntry { holds: true, shared: true, .. } => "shared",
             QueueEntry { holds: false, .. } => "waits",
         };
-        let program = place.program.as_deref().unwrap_or("(the client has set no description)");
-        match &place.since {
+        let program = entry.program.as_deref().unwrap_or("(the client has set no description)");
+        match &entry.since {
             Some(since) => println!("{state}\tsince {since}\t{}", program.escape_debug()),
-            None => println!("{state}\ttoken {}\t{}", place.token, program.escape_debug()),
+            None => println!("{state}\ttoken {}\t{}", entry.token, program.escape_debug()),
         }
     }
 }

@@ -28,23 +28,23 @@ use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::command::{FORWARDED_SIGNALS, Running, exit_code_of_signal};
+use self::command::{FORWARDED_SIGNALS, RunningCommand, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
-use self::holders::describe;
+use self::holders::publish_description;
 use crate::access::Access;
 
-use crate::kv::{ABSENT, bytes, print_bytes};
+use crate::kv::{EXIT_ABSENT, bytes, print_bytes};
 use crate::output::{Failure, print_json};
 use crate::signals::Signals;
 use crate::values::duration;
-use crate::waiting::{announced, with_advice};
+use crate::waiting::{with_advice, with_wait_notice};
 
 /// Exit code if the lock was not free in time.
-const NOT_FREE: u8 = 123;
+const EXIT_NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
-const LEASE_LOST: u8 = 124;
+const EXIT_LEASE_LOST: u8 = 124;
 /// Exit code if the command was not started, because this process did not get the lock.
-const NOT_HELD: u8 = 125;
+const EXIT_NOT_HELD: u8 = 125;
 /// Maximum time between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 /// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
@@ -130,9 +130,9 @@ struct LeaseOptions {
 
 /// Parses the lifetime of a lease.
 fn lifetime(text: &str) -> Result<Duration, String> {
-    let (shortest, longest) = LIFETIMES;
+    let (ttl_min, ttl_max) = LIFETIMES;
     match duration(text) {
-        Ok(lifetime) if (shortest..=longest).contains(&lifetime) => Ok(lifetime),
+        Ok(lifetime) if (ttl_min..=ttl_max).contains(&lifetime) => Ok(lifetime),
         Ok(_) | Err(_) => Err("use a time from `1s` to `24h`".to_owned()),
     }
 }
@@ -187,15 +187,15 @@ pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
         return holders::show(access, name, lease_options.json).await;
     }
     let kind = if *shared { LockKind::SharedLock } else { LockKind::Lock };
-    Ok(exit(hold(access, name, &kind, lease_options, command).await))
+    Ok(to_exit_code(run_under_lock(access, name, &kind, lease_options, command).await))
 }
 
 pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
-    let ElectOptions { access, name, value, show: is_shown, lease_options, command } = options;
-    if *is_shown {
+    let ElectOptions { access, name, value, show: only_shows_leader, lease_options, command } = options;
+    if *only_shows_leader {
         return show(access, name, lease_options.json).await;
     }
-    let elected = async {
+    let election = async {
         let value = match value {
             Some(value) => bytes(value),
             None if ClientFile::is_at(&access.config) => {
@@ -203,16 +203,16 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
             }
             None => crate::file::read(&access.config)?.runnable.advertise_address.to_string().into(),
         };
-        hold(access, name, &LockKind::Leadership(value), lease_options, command).await
+        run_under_lock(access, name, &LockKind::Leadership(value), lease_options, command).await
     };
-    Ok(exit(elected.await))
+    Ok(to_exit_code(election.await))
 }
 
 /// Returns an exit code that differs from those of most commands, if this process failed.
-fn exit(ended: Result<u8, Failure>) -> ExitCode {
-    let code = ended.unwrap_or_else(|failure| {
+fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
+    let code = result.unwrap_or_else(|failure| {
         eprintln!("error: {}", with_advice(failure));
-        NOT_HELD
+        EXIT_NOT_HELD
     });
     ExitCode::from(code)
 }
@@ -224,7 +224,7 @@ async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failu
     client.close();
     let Some((value, token)) = leader else {
         eprintln!("error: election {name:?} has no leader");
-        return Ok(ExitCode::from(ABSENT));
+        return Ok(ExitCode::from(EXIT_ABSENT));
     };
     if json {
         print_json(&json!({ "value": String::from_utf8_lossy(&value), "token": token }))?;
@@ -235,7 +235,7 @@ async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failu
 }
 
 /// Waits for a lock, runs the command and releases the lock. Returns the exit code.
-async fn hold(
+async fn run_under_lock(
     access: &Access,
     name: &str,
     kind: &LockKind,
@@ -247,11 +247,11 @@ async fn hold(
     let request_timeout = if access.timeout == Some(Duration::ZERO) { None } else { access.timeout };
     let client = Access { timeout: request_timeout, ..access.clone() }.client()?;
     let deadline = lease_options.wait.or(access.timeout).map(|wait| Instant::now() + wait);
-    let waited = Wait { client: &client, name, kind, lease_options, command }
+    let wait_outcome = LockWaiter { client: &client, name, kind, lease_options, command }
         .until_held(deadline, &mut signals)
         .await?;
-    let held = match waited {
-        WaitOutcome::Held(held) => held,
+    let lock_guard = match wait_outcome {
+        WaitOutcome::Held(lock_guard) => lock_guard,
         WaitOutcome::Signalled(signal) => {
             client.close();
             return Ok(exit_code_of_signal(signal.as_raw_value()));
@@ -259,35 +259,35 @@ async fn hold(
         WaitOutcome::NotFree => {
             client.close();
             eprintln!("error: {name:?} is not free; `{} {name:?} --show` lists its holders", kind.command());
-            return Ok(NOT_FREE);
+            return Ok(EXIT_NOT_FREE);
         }
     };
-    let token = held.token();
-    let lease = held.lease().clone();
+    let token = lock_guard.token();
+    let lease = lock_guard.lease().clone();
     lease_options.report(command, &json!({ "event": "held", "token": token }));
     if command.is_empty() && !lease_options.json {
         println!("{token}");
     }
     // The exit code is `None` if the lease is lost first.
-    let ended = if command.is_empty() {
+    let command_code = if command.is_empty() {
         tokio::select! {
             _ = signals.next() => Some(0),
-            () = held.lost() => None,
+            () = lock_guard.lost() => None,
         }
     } else {
-        run(command, &held, lease_options.ttl, &mut signals).await
+        run_command(command, &lock_guard, lease_options.ttl, &mut signals).await
     };
-    let release_outcome = match ended {
-        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, held.release()).await.ok()),
+    let release_outcome = match command_code {
+        Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, lock_guard.release()).await.ok()),
         None => ReleaseOutcome::LeaseLost,
     };
-    let code = match (release_outcome, ended) {
+    let code = match (release_outcome, command_code) {
         (ReleaseOutcome::LeaseLost, _) | (_, None) => {
             lease_options.report(command, &json!({ "event": "lost" }));
             eprintln!(
                 "error: {name:?} is lost: its lease expired or was ended, its key was deleted, or this client has lost its access"
             );
-            LEASE_LOST
+            EXIT_LEASE_LOST
         }
         (ReleaseOutcome::Released, Some(code)) => {
             lease_options.report(command, &json!({ "event": "released" }));
@@ -332,7 +332,7 @@ enum WaitOutcome {
 }
 
 /// A wait for a lock.
-struct Wait<'a> {
+struct LockWaiter<'a> {
     client: &'a Client,
     name: &'a str,
     kind: &'a LockKind,
@@ -340,7 +340,7 @@ struct Wait<'a> {
     command: &'a [OsString],
 }
 
-impl Wait<'_> {
+impl LockWaiter<'_> {
     /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
     async fn until_held(
         &self,
@@ -350,16 +350,16 @@ impl Wait<'_> {
         let mut has_connected = false;
         let mut is_outage_reported = false;
         loop {
-            let opened = tokio::select! {
-                opened = self.client.lease(self.lease_options.ttl) => opened,
+            let lease_result = tokio::select! {
+                lease_result = self.client.lease(self.lease_options.ttl) => lease_result,
                 signal = signals.next() => return Ok(WaitOutcome::Signalled(signal)),
             };
-            let failure = match opened {
+            let failure = match lease_result {
                 Ok(lease) => {
                     has_connected = true;
                     is_outage_reported = false;
                     match self.enter(lease, deadline, signals).await {
-                        Ok(waited) => return Ok(waited),
+                        Ok(wait_outcome) => return Ok(wait_outcome),
                         Err(error) => error,
                     }
                 }
@@ -377,7 +377,7 @@ impl Wait<'_> {
             } else {
                 return Err(failure.into());
             }
-            if deadline.is_some_and(|until| until <= Instant::now()) {
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Ok(WaitOutcome::NotFree);
             }
         }
@@ -389,25 +389,29 @@ impl Wait<'_> {
         deadline: Option<Instant>,
         signals: &mut Signals,
     ) -> Result<WaitOutcome, ClientError> {
-        let time_left = deadline.map(|until| until.saturating_duration_since(Instant::now()));
+        let time_left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let lease_with_timeout =
             time_left.map_or_else(|| lease.clone(), |time_left| lease.with_timeout(time_left));
-        let entered = async {
-            describe(&lease, self.command).await;
-            let entered = self.kind.enter(&lease_with_timeout, self.name);
+        let acquisition = async {
+            publish_description(&lease, self.command).await;
+            let acquisition = self.kind.enter(&lease_with_timeout, self.name);
             // With a command, a script reads the JSON lines from standard error.
             if self.lease_options.json && !self.command.is_empty() {
-                return entered.await;
+                return acquisition.await;
             }
             let name = self.name;
-            let show = self.kind.command();
-            announced(&format!("the holder of {name:?}; `{show} {name:?} --show` names it"), entered).await
+            let subcommand = self.kind.command();
+            with_wait_notice(
+                &format!("the holder of {name:?}; `{subcommand} {name:?} --show` names it"),
+                acquisition,
+            )
+            .await
         };
-        let waited = tokio::select! {
-            held = entered => match held {
-                Ok(held) => {
-                    describe(&lease, self.command).await;
-                    return Ok(WaitOutcome::Held(Box::new(held)));
+        let wait_outcome = tokio::select! {
+            lock_guard = acquisition => match lock_guard {
+                Ok(lock_guard) => {
+                    publish_description(&lease, self.command).await;
+                    return Ok(WaitOutcome::Held(Box::new(lock_guard)));
                 }
                 Err(ClientError::NotFree) => WaitOutcome::NotFree,
                 Err(error) => return Err(error),
@@ -415,8 +419,8 @@ impl Wait<'_> {
             signal = signals.next() => WaitOutcome::Signalled(signal),
         };
         // Without an answer in time, the place in the queue ends with the lease.
-        let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.kind.queue().prefix(self.name))).await;
-        Ok(waited)
+        let _ = timeout(RELEASE_TIMEOUT, leave_queue(&lease, self.kind.queue().prefix(self.name))).await;
+        Ok(wait_outcome)
     }
 }
 
@@ -424,39 +428,45 @@ impl Wait<'_> {
 ///
 /// The library does this in the background, but this process is about to exit. If the request that adds the entry is
 /// still in flight, nothing else would delete it before the lease expires.
-async fn leave(lease: &Lease, queue: String) -> Result<(), ClientError> {
+async fn leave_queue(lease: &Lease, queue_prefix: String) -> Result<(), ClientError> {
     let session = lease.session();
     // When this is answered, the earlier requests of the session are executed.
     session.transact(&Transaction::new()).await?;
-    let entries = session.client().range(Range::prefix(queue)).await?;
-    let own = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
-    let removal = own.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
+    let entries = session.client().range(Range::prefix(queue_prefix)).await?;
+    let own_entries = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
+    let removal =
+        own_entries.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
     session.transact(&removal).await?;
     lease.clone().end().await
 }
 
 /// Runs a command until it ends, and returns its exit code. If the lease is lost, kills the command and returns `None`.
-async fn run(command: &[OsString], held: &LockGuard, ttl: Duration, signals: &mut Signals) -> Option<u8> {
-    let mut running = match Running::start(command, held.token()) {
-        Ok(running) => running,
+async fn run_command(
+    command: &[OsString],
+    lock_guard: &LockGuard,
+    ttl: Duration,
+    signals: &mut Signals,
+) -> Option<u8> {
+    let mut running_command = match RunningCommand::start(command, lock_guard.token()) {
+        Ok(running_command) => running_command,
         Err(error) => {
             eprintln!("error: cannot start the guard process for the command: {error}");
-            return Some(NOT_HELD);
+            return Some(EXIT_NOT_HELD);
         }
     };
-    let mut lost = pin!(lost(held.lease(), ttl));
+    let mut lost = pin!(lost(lock_guard.lease(), ttl));
     loop {
         tokio::select! {
             biased;
-            code = running.ended() => return Some(code.unwrap_or_else(|error| {
+            code = running_command.wait_for_exit() => return Some(code.unwrap_or_else(|error| {
                 eprintln!("error: cannot wait for the command: {error}");
-                NOT_HELD
+                EXIT_NOT_HELD
             })),
-            until = &mut lost => {
-                running.kill(until).await;
+            kill_at = &mut lost => {
+                running_command.kill(kill_at).await;
                 return None;
             }
-            signal = signals.next() => running.forward(signal),
+            signal = signals.next() => running_command.forward(signal),
         }
     }
 }

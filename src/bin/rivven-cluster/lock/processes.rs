@@ -27,19 +27,19 @@ pub fn signal_descendants(root: i32, signal: Signal) -> Vec<i32> {
 /// Returns the running processes that `root` has started, and those that these have started.
 pub fn descendants(root: i32) -> Vec<i32> {
     let tree = if cfg!(target_os = "linux") { read_proc() } else { read_ps() };
-    let mut found = BTreeSet::from([root]);
-    let mut next = vec![root];
-    while let Some(parent) = next.pop() {
+    let mut visited = BTreeSet::from([root]);
+    let mut unvisited = vec![root];
+    while let Some(parent) = unvisited.pop() {
         let Some(children) = tree.get(&parent) else { continue };
         for &child in children {
-            let is_new = found.insert(child);
+            let is_new = visited.insert(child);
             if is_new {
-                next.push(child);
+                unvisited.push(child);
             }
         }
     }
-    found.remove(&root);
-    found.into_iter().collect()
+    visited.remove(&root);
+    visited.into_iter().collect()
 }
 
 /// Reads the running processes of Linux.
@@ -50,7 +50,7 @@ fn read_proc() -> ChildrenByParent {
         // A process may end meanwhile.
         let Ok(status) = fs::read_to_string(format!("/proc/{process}/stat")) else { continue };
         // The name of the program is in parentheses, and can contain any character.
-        let after_name = status.rsplit_once(") ").map_or("", |(_, after)| after);
+        let after_name = status.rsplit_once(") ").map_or("", |(_, fields)| fields);
         insert_process(&mut tree, process, after_name);
     }
     tree
@@ -59,9 +59,9 @@ fn read_proc() -> ChildrenByParent {
 /// Reads the running processes of any Unix.
 fn read_ps() -> ChildrenByParent {
     let mut tree = ChildrenByParent::new();
-    let listed = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
-    let Ok(listed) = listed else { return tree };
-    for line in String::from_utf8_lossy(&listed.stdout).lines() {
+    let ps_output = Command::new("ps").args(["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]).output();
+    let Ok(ps_output) = ps_output else { return tree };
+    for line in String::from_utf8_lossy(&ps_output.stdout).lines() {
         if let Some((process, status)) = line.trim_start().split_once(' ')
             && let Ok(process) = process.parse()
         {

@@ -30,7 +30,7 @@ pub fn dashboard() -> Value {
     panels.extend(lay_out(&graphs(), OVERVIEW_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut y));
     let mut metrics = meter::list();
     metrics.retain(|metric| !metric.meaning.starts_with("former name"));
-    for section in metrics.chunk_by(|one, other| one.section == other.section) {
+    for section in metrics.chunk_by(|first, second| first.section == second.section) {
         let position = json!({ "x": 0, "y": y, "w": COLUMNS, "h": 1 });
         y += 1;
         let children: Vec<Panel> = section.iter().map(panel_of).collect();
@@ -96,17 +96,22 @@ fn graphs() -> Vec<Panel> {
         is_stat: false,
     };
     let rate = |name: &str| format!("rate({name}{{job=\"$job\"}}[$__rate_interval])");
-    let counts =
-        ["commit", "read", "produce"].map(|what| rate(&format!("rivven_{what}_duration_seconds_count")));
-    let changes = "increase(rivven_elections_won_total{job=\"$job\"}[$__rate_interval])";
+    let request_rates = ["commit", "read", "produce"]
+        .map(|operation| rate(&format!("rivven_{operation}_duration_seconds_count")));
+    let leader_changes = "increase(rivven_elections_won_total{job=\"$job\"}[$__rate_interval])";
     let mut panels = vec![
         graph(
             "requests".to_owned(),
             "commands, linearizable reads and batches of records",
-            counts.join(" + "),
+            request_rates.join(" + "),
             "ops",
         ),
-        graph("leader changes".to_owned(), "elections that each node has won", changes.to_owned(), "none"),
+        graph(
+            "leader changes".to_owned(),
+            "elections that each node has won",
+            leader_changes.to_owned(),
+            "none",
+        ),
     ];
     for metric in meter::list().iter().filter(|metric| metric.is_histogram) {
         let title = format!("{}, 99th percentile", title_of(metric));
@@ -117,7 +122,7 @@ fn graphs() -> Vec<Panel> {
 
 fn panel_of(metric: &Metric) -> Panel {
     let Metric { name, is_counter, is_histogram, meaning, .. } = *metric;
-    let selected = format!("{name}{{job=\"$job\"}}");
+    let selector = format!("{name}{{job=\"$job\"}}");
     let is_date = name.ends_with("_timestamp_seconds");
     let has_bytes = name.contains("_bytes");
     let mut title = title_of(metric);
@@ -125,14 +130,14 @@ fn panel_of(metric: &Metric) -> Panel {
         title += ", median";
         (quantile("0.5", name), "s")
     } else if is_counter {
-        (format!("rate({selected}[$__rate_interval])"), if has_bytes { "Bps" } else { "ops" })
+        (format!("rate({selector}[$__rate_interval])"), if has_bytes { "Bps" } else { "ops" })
     } else if is_date {
         // Grafana expects dates in milliseconds.
-        (format!("{selected} * 1000"), "dateTimeFromNow")
+        (format!("{selector} * 1000"), "dateTimeFromNow")
     } else if name.ends_with("_seconds") {
-        (selected, "s")
+        (selector, "s")
     } else {
-        (selected, if has_bytes { "bytes" } else { "short" })
+        (selector, if has_bytes { "bytes" } else { "short" })
     };
     Panel { title, description: meaning.to_owned(), query, unit, is_stat: is_date }
 }
@@ -150,23 +155,24 @@ fn quantile(fraction: &str, name: &str) -> String {
 /// Places panels in rows, beginning at `y`, and advances `y` past them.
 fn lay_out(panels: &[Panel], per_row: usize, height: usize, y: &mut usize) -> Vec<Value> {
     let width = COLUMNS / per_row;
-    let mut placed = Vec::new();
+    let mut placed_panels = Vec::new();
     for row in panels.chunks(per_row) {
         for (column, panel) in row.iter().enumerate() {
-            placed.push(panel.to_json(&json!({ "x": column * width, "y": *y, "w": width, "h": height })));
+            placed_panels
+                .push(panel.to_json(&json!({ "x": column * width, "y": *y, "w": width, "h": height })));
         }
         *y += height;
     }
-    placed
+    placed_panels
 }
 
 /// Gives each panel an ID, also inside of rows.
-fn assign_ids(panels: &mut [Value], last: &mut u64) {
+fn assign_ids(panels: &mut [Value], last_id: &mut u64) {
     for panel in panels {
-        *last += 1;
-        panel["id"] = Value::from(*last);
+        *last_id += 1;
+        panel["id"] = Value::from(*last_id);
         if let Some(Value::Array(children)) = panel.get_mut("panels") {
-            assign_ids(children, last);
+            assign_ids(children, last_id);
         }
     }
 }

@@ -7,20 +7,20 @@ use rivven_cluster::access::{Access, Grant, Resource};
 pub struct GrantOptions {
     /// Reading, such as `key:config/` for a prefix, or `key=config/mode` for exactly one name.
     #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Read, text))]
-    read: Vec<Argument>,
+    read: Vec<GrantArgument>,
     /// Reading and writing, such as `key:shop/`. For a topic, that includes deleting it.
     #[arg(long, value_name = "KIND:PREFIX", value_parser = |text: &str| parse(Access::Write, text))]
-    write: Vec<Argument>,
+    write: Vec<GrantArgument>,
     /// Only appending records, such as `topic=orders` or `topic:orders-`.
     #[arg(long, value_name = "topic=NAME", value_parser = parse_produce)]
-    produce: Vec<Argument>,
+    produce: Vec<GrantArgument>,
 }
 
 /// The grants of one argument, which differ only in their kind.
 #[derive(Clone)]
-struct Argument(Vec<Grant>);
+struct GrantArgument(Vec<Grant>);
 
-fn parse(access: Access, text: &str) -> Result<Argument, String> {
+fn parse(access: Access, text: &str) -> Result<GrantArgument, String> {
     let (kind, name) =
         text.split_once([':', '=']).ok_or("expected KIND:PREFIX or KIND=NAME, such as key:shop/")?;
     let mut grants = Grant::all(access, name);
@@ -32,16 +32,16 @@ fn parse(access: Access, text: &str) -> Result<Argument, String> {
     for grant in &mut grants {
         grant.is_exact = text[kind.len()..].starts_with('=');
     }
-    Ok(Argument(grants))
+    Ok(GrantArgument(grants))
 }
 
-fn parse_produce(text: &str) -> Result<Argument, &'static str> {
+fn parse_produce(text: &str) -> Result<GrantArgument, &'static str> {
     let grant = match (text.strip_prefix("topic="), text.strip_prefix("topic:")) {
         (Some(name), _) => Grant::exact(Access::Write, Resource::Produce, name),
         (None, Some(prefix)) => Grant::new(Access::Write, Resource::Produce, prefix),
         (None, None) => return Err("expected topic=NAME or topic:PREFIX, such as topic=orders"),
     };
-    Ok(Argument(vec![grant]))
+    Ok(GrantArgument(vec![grant]))
 }
 
 impl GrantOptions {
@@ -68,8 +68,8 @@ fn likely_mistake(grants: &[Grant]) -> Option<String> {
     let kind = if grants.len() > 1 { "all".to_owned() } else { resource.to_string() };
     let names_topics =
         grants.iter().any(|grant| matches!(grant.resource, Resource::Topic | Resource::Produce));
-    let is_quote = |letter: char| "\"'“”‘’".contains(letter);
-    let is_invisible = |letter: char| letter.is_control() || "\u{feff}\u{200b}".contains(letter);
+    let is_quote = |character: char| "\"'“”‘’".contains(character);
+    let is_invisible = |character: char| character.is_control() || "\u{feff}\u{200b}".contains(character);
     let is_valid_in_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let is_list = name.contains(',') || name.split(' ').skip(1).any(|word| parse(Access::Read, word).is_ok());
     let problem = if name.is_empty() && *is_exact {

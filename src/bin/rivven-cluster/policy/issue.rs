@@ -22,7 +22,7 @@ use crate::values;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
-pub struct Issuance {
+pub struct IssueOptions {
     /// Name of the holder, such as `shop.client` or `alice.operator`. `node-ID` renews the files of the node of --config.
     name: Principal,
     /// Time until the certificate expires, such as `12h`, `90d` or `1y`, even if it replaces one that lasts longer. Repeat the command before then.
@@ -40,20 +40,21 @@ pub struct Issuance {
 }
 
 /// What is known of the certificate that a file had before.
-struct Replaced {
+struct ReplacedCertificate {
     id: Option<CertificateId>,
     expires: Option<u64>,
 }
 
-impl Issuance {
+impl IssueOptions {
     pub async fn run(&self, access: &Access) -> Result<(), Failure> {
         let cluster = access.cluster()?;
         let name = self.name;
-        let expires = SystemTime::now() + Duration::from_secs(self.ttl);
-        let credentials = self.issue(access, &cluster, expires)?;
-        let is_printed = self.out.as_deref().is_some_and(is_standard_output);
-        let print_line = |line: String| if is_printed { eprintln!("{line}") } else { println!("{line}") };
-        let (path, previous) = match name.role() {
+        let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
+        let credentials = self.issue(access, &cluster, requested_expiry)?;
+        let writes_to_stdout = self.out.as_deref().is_some_and(is_standard_output);
+        let print_line =
+            |line: String| if writes_to_stdout { eprintln!("{line}") } else { println!("{line}") };
+        let (path, replaced_certificate) = match name.role() {
             Caller::Node(_) => self.write_for_node(&cluster, &credentials)?,
             Caller::Client | Caller::Operator => self.write_file(&cluster, &credentials)?,
         };
@@ -61,25 +62,29 @@ impl Issuance {
         if let Some(id) = credentials.sender().certificate {
             print_line(format!("certificate  {id}"));
         }
-        let until = date(credentials.expires());
-        if let Some(until) = until.and_then(|until| until.format(&Rfc3339).ok()) {
-            print_line(format!("expires      {until}"));
+        let actual_expiry = date(credentials.expires());
+        if let Some(actual_expiry) =
+            actual_expiry.and_then(|actual_expiry| actual_expiry.format(&Rfc3339).ok())
+        {
+            print_line(format!("expires      {actual_expiry}"));
         }
-        if let Some(id) = previous.id {
+        if let Some(id) = replaced_certificate.id {
             print_line(format!("replaces     {id}, which works until it expires or is revoked"));
         }
         print_line(format!("access       {}", describe_access(&cluster, &credentials).await));
-        if until.is_some_and(|until| until + Duration::from_secs(1) < expires) {
+        if actual_expiry
+            .is_some_and(|actual_expiry| actual_expiry + Duration::from_secs(1) < requested_expiry)
+        {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
-        if let Some(new) = until
-            && let Some(old) = date(previous.expires)
-            && new < old
+        if let Some(new_expiry) = actual_expiry
+            && let Some(old_expiry) = date(replaced_certificate.expires)
+            && new_expiry < old_expiry
         {
-            let new = new.date();
-            let old = old.date();
+            let new_expiry = new_expiry.date();
+            let old_expiry = old_expiry.date();
             eprintln!(
-                "note: the new certificate expires on {new}, earlier than the one that it replaces ({old}); {name} is locked out \
+                "note: the new certificate expires on {new_expiry}, earlier than the one that it replaces ({old_expiry}); {name} is locked out \
                  then, unless you repeat this command before, or now with a longer --ttl"
             );
         }
@@ -89,7 +94,12 @@ impl Issuance {
         Ok(())
     }
 
-    fn issue(&self, access: &Access, cluster: &Cluster, expires: SystemTime) -> Result<Credentials, Failure> {
+    fn issue(
+        &self,
+        access: &Access,
+        cluster: &Cluster,
+        requested_expiry: SystemTime,
+    ) -> Result<Credentials, Failure> {
         let node_authority = match &cluster.node {
             Some(node) if Authority::exists(&node.authority) => Some(&node.authority),
             Some(_) | None => None,
@@ -101,7 +111,8 @@ impl Issuance {
             )
         })?;
         let cluster_name = cluster.credentials.identity().cluster.clone();
-        let credentials = Authority::read(directory)?.issue_named(self.name, cluster_name, expires)?;
+        let credentials =
+            Authority::read(directory)?.issue_named(self.name, cluster_name, requested_expiry)?;
         credentials.trusted_by(&cluster.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
@@ -116,38 +127,39 @@ impl Issuance {
         &self,
         cluster: &Cluster,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, Replaced), Failure> {
+    ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
         let name = self.name;
         let path = self.out.clone().unwrap_or_else(|| format!("{name}.pem").into());
         // Reading a pipe would block.
-        let is_nonempty_file = path.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+        let is_nonempty_file = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0);
         let has_content = is_nonempty_file && !is_standard_output(&path);
-        let earlier = if has_content { ClientFile::read(&path).ok() } else { None };
-        let earlier = earlier.filter(|file| file.credentials.identity() == credentials.identity());
-        let previous = earlier.as_ref().map(|file| file.credentials.sender());
-        if has_content && previous.is_none_or(|holder| holder.principal != name) {
+        let previous_file = if has_content { ClientFile::read(&path).ok() } else { None };
+        let previous_file =
+            previous_file.filter(|file| file.credentials.identity() == credentials.identity());
+        let previous_holder = previous_file.as_ref().map(|file| file.credentials.sender());
+        if has_content && previous_holder.is_none_or(|holder| holder.principal != name) {
             return Err(Failure(format!(
                 "{} exists, and is not a file of {name} that `access issue` has written for this cluster; choose another one with --out",
                 path.display()
             )));
         }
-        let expires = earlier.as_ref().and_then(|file| file.credentials.expires());
+        let expires = previous_file.as_ref().and_then(|file| file.credentials.expires());
         let mut addresses = self.addresses.clone();
         if addresses.is_empty() {
-            addresses = earlier.map(|file| file.addresses).unwrap_or_default();
-            for kept in addresses.iter().filter(|it| !cluster.addresses.contains(it)) {
+            addresses = previous_file.map(|file| file.addresses).unwrap_or_default();
+            for kept_address in addresses.iter().filter(|address| !cluster.addresses.contains(address)) {
                 eprintln!(
-                    "note: the file keeps the address {kept}, which --config does not know; --address replaces all"
+                    "note: the file keeps the address {kept_address}, which --config does not know; --address replaces all"
                 );
             }
-            let new: Vec<_> =
-                cluster.addresses.iter().filter(|it| !addresses.contains(it)).cloned().collect();
-            addresses.extend(new);
+            let added_addresses: Vec<_> =
+                cluster.addresses.iter().filter(|address| !addresses.contains(address)).cloned().collect();
+            addresses.extend(added_addresses);
         }
         let mut file = ClientFile::new(addresses, credentials.clone());
         file.lineage = cluster.lineage;
         file.write(&path)?;
-        Ok((path, Replaced { id: previous.and_then(|holder| holder.certificate), expires }))
+        Ok((path, ReplacedCertificate { id: previous_holder.and_then(|holder| holder.certificate), expires }))
     }
 
     /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
@@ -155,7 +167,7 @@ impl Issuance {
         &self,
         cluster: &Cluster,
         credentials: &Credentials,
-    ) -> Result<(PathBuf, Replaced), Failure> {
+    ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
         let is_renewal = |node: &&NodeFile| {
             Caller::Node(node.settings.node_id) == self.name.role()
                 && self.out.is_none()
@@ -176,9 +188,11 @@ impl Issuance {
             )));
         }
         let id = CertificateId::read(&tls.cert).ok().map(|(id, _)| id);
-        let expires = Credentials::read(&tls.ca, &tls.cert, &tls.key).ok().and_then(|old| old.expires());
+        let expires = Credentials::read(&tls.ca, &tls.cert, &tls.key)
+            .ok()
+            .and_then(|old_credentials| old_credentials.expires());
         credentials.write(&tls.cert, &tls.key)?;
-        Ok((tls.key.clone(), Replaced { id, expires }))
+        Ok((tls.key.clone(), ReplacedCertificate { id, expires }))
     }
 }
 
@@ -187,30 +201,30 @@ fn date(unix_seconds: Option<u64>) -> Option<OffsetDateTime> {
 }
 
 fn is_standard_output(path: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
-    identity(path).is_some_and(|own| Some(own) == identity(Path::new("/dev/stdout")))
+    let file_id_of = |path: &Path| path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    file_id_of(path).is_some_and(|file_id| Some(file_id) == file_id_of(Path::new("/dev/stdout")))
 }
 
 /// Asks the cluster, with the new certificate, what that may do.
 async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String {
-    let unrestricted = match credentials.identity().caller {
+    let unrestricted_text = match credentials.identity().caller {
         Caller::Client => "full access to all data, until `access restrict` narrows it",
         Caller::Operator => "full access, including the members, the policy and backups",
         Caller::Node(_) => "full access, as a node",
     };
-    let unconfirmed = format!(
-        "unconfirmed, because no node of 0.1.4 or later has answered; unless `access list` says otherwise, {unrestricted}"
+    let unconfirmed_text = format!(
+        "unconfirmed, because no node of 0.1.4 or later has answered; unless `access list` says otherwise, {unrestricted_text}"
     );
-    let Ok(client) = cluster.open(credentials, TIMEOUT) else { return unconfirmed };
+    let Ok(client) = cluster.open(credentials, TIMEOUT) else { return unconfirmed_text };
     let grants = client.own_grants().await;
     client.close();
     match grants {
-        Ok(None) => unrestricted.to_owned(),
+        Ok(None) => unrestricted_text.to_owned(),
         Ok(grants) => describe_grants(grants.as_deref()),
         Err(error) if error.denial().is_some() => {
             eprintln!("note: the cluster does not accept this certificate now: {error}");
             "none".to_owned()
         }
-        Err(_) => unconfirmed,
+        Err(_) => unconfirmed_text,
     }
 }

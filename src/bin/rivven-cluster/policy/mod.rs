@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use serde_json::json;
 
 use self::grants::{GrantOptions, describe_grants};
-use self::issue::Issuance;
+use self::issue::IssueOptions;
 use crate::access::Access;
 use crate::output::{Failure, print_json};
 
@@ -37,7 +37,7 @@ enum Action {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        issue: Issuance,
+        issue: IssueOptions,
     },
     /// Restrict a client to these grants, which replace its earlier ones.
     ///
@@ -59,14 +59,14 @@ enum Action {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        edit: Edit,
+        edit: GrantEdit,
     },
     /// Remove single grants of a restricted client.
     Withdraw {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        edit: Edit,
+        edit: GrantEdit,
     },
     /// Remove the grants of a client. It then has those of `client`, or else full access.
     Unrestrict {
@@ -80,14 +80,14 @@ enum Action {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        target: Target,
+        target: RevocationTarget,
     },
     /// Withdraw a revocation.
     Reinstate {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        target: Target,
+        target: RevocationTarget,
     },
     /// Show the name and the grants of your own certificate.
     Show {
@@ -109,7 +109,7 @@ enum Action {
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("grants").args(GRANT_OPTIONS).required(true).multiple(true))]
-struct Edit {
+struct GrantEdit {
     /// Name of the client, such as `shop.client`.
     name: Principal,
     #[command(flatten)]
@@ -118,7 +118,7 @@ struct Edit {
 
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
-struct Target {
+struct RevocationTarget {
     /// A name, which stands for all of its certificates, including future ones.
     name: Option<Principal>,
     /// One certificate: its file, or the ID that `access issue` and the audit log print.
@@ -126,7 +126,7 @@ struct Target {
     certificate: Option<PathBuf>,
 }
 
-impl Target {
+impl RevocationTarget {
     fn revocation(&self) -> Result<Revocation, Failure> {
         let Some(certificate) = &self.certificate else {
             return Ok(Revocation::Name(self.name.expect("clap requires one of the two")));
@@ -163,17 +163,17 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
         Action::Restrict { name, grants, .. } => {
             grants.warn_of_mistakes();
             client.restrict(*name, grants.all()).await?;
-            report(&client, name).await?;
+            print_current_access(&client, name).await?;
         }
-        Action::Grant { edit: Edit { name, grants }, .. } => {
+        Action::Grant { edit: GrantEdit { name, grants }, .. } => {
             grants.warn_of_mistakes();
             client.grant(*name, grants.all()).await?;
-            report(&client, name).await?;
+            print_current_access(&client, name).await?;
         }
         Action::Withdraw { edit, .. } => withdraw(&client, edit).await?,
         Action::Unrestrict { name, .. } => {
             client.unrestrict(*name).await?;
-            report(&client, name).await?;
+            print_current_access(&client, name).await?;
         }
         Action::Revoke { target, .. } => {
             let revocation = target.revocation()?;
@@ -183,7 +183,7 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
         }
         Action::Reinstate { target, .. } => {
             let revocation = target.revocation()?;
-            let was_revoked = client.policy().await?.revocations().any(|it| *it == revocation);
+            let was_revoked = client.policy().await?.revocations().any(|existing| *existing == revocation);
             client.reinstate(revocation).await?;
             println!("{revocation} is not revoked");
             if !was_revoked {
@@ -212,24 +212,30 @@ async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
 }
 
 /// Removes grants. It fails for one that the client does not have, because a misspelt grant would leave the real one in place.
-async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), Failure> {
+async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Result<(), Failure> {
     let policy = client.policy().await?;
-    let own = |name: Principal| policy.clients().find(|(other, _)| **other == name).map(|(_, grants)| grants);
+    let listed_grants_of = |name: Principal| {
+        policy.clients().find(|(listed_name, _)| **listed_name == name).map(|(_, grants)| grants)
+    };
     if name.role() == Caller::Client
-        && let Some(held) = own(*name).or_else(|| own(Caller::Client.into()))
-        && let Some(missing) =
-            grants.arguments().find(|argument| !argument.iter().any(|it| held.contains(it)))
+        && let Some(current_grants) =
+            listed_grants_of(*name).or_else(|| listed_grants_of(Caller::Client.into()))
+        && let Some(missing_grants) =
+            grants.arguments().find(|argument| !argument.iter().any(|grant| current_grants.contains(grant)))
     {
-        let missing = describe_grants(Some(missing));
-        let held = describe_grants(Some(held));
-        return Err(Failure(format!("{name} has no grant {missing}, so nothing was changed; it has {held}")));
+        let missing_grants = describe_grants(Some(missing_grants));
+        let current_grants = describe_grants(Some(current_grants));
+        return Err(Failure(format!(
+            "{name} has no grant {missing_grants}, so nothing was changed; it has {current_grants}"
+        )));
     }
     client.withdraw(*name, grants.all()).await?;
-    let policy = report(client, name).await?;
+    let policy = print_current_access(client, name).await?;
     let is_covered = |grant: &Grant| {
-        let remaining = policy.grants_of(name).map(|remaining| Permissions::new(name, remaining));
-        remaining.is_none_or(|remaining| {
-            remaining.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
+        let remaining_grants =
+            policy.grants_of(name).map(|remaining_grants| Permissions::new(name, remaining_grants));
+        remaining_grants.is_none_or(|remaining_grants| {
+            remaining_grants.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
         })
     };
     for grant in grants.all().into_iter().filter(is_covered) {
@@ -244,7 +250,7 @@ async fn withdraw(client: &Client, Edit { name, grants }: &Edit) -> Result<(), F
 }
 
 /// Prints the access that a client has now, and returns the policy.
-async fn report(client: &Client, name: &Principal) -> Result<Policy, Failure> {
+async fn print_current_access(client: &Client, name: &Principal) -> Result<Policy, Failure> {
     let policy = client.policy().await?;
     println!("{name}: {}", describe_grants(policy.grants_of(name)));
     if let Err(denial) = policy.check_revocations(&Sender::new(*name, None)) {
@@ -296,8 +302,8 @@ fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
     for (name, grants) in policy.clients() {
         println!("{name}: {}", describe_grants(Some(grants)));
     }
-    let others = policy.grants_of(&Caller::Client.into());
-    println!("all other clients: {}", describe_grants(others));
+    let default_grants = policy.grants_of(&Caller::Client.into());
+    println!("all other clients: {}", describe_grants(default_grants));
     for revocation in policy.revocations() {
         println!("revoked: {revocation}");
     }

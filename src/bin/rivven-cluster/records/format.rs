@@ -48,12 +48,12 @@ impl LosslessRecord {
     }
 
     pub(super) fn record(&self) -> Result<Record, String> {
-        let bytes = |name: &str, text: &str| {
+        let decode_field = |name: &str, text: &str| {
             let decoded = STANDARD.decode(text).map(Bytes::from);
             decoded.map_err(|error| format!("its {name} is not Base64: {error}"))
         };
-        let key = self.key.as_deref().map(|key| bytes("key", key)).transpose()?;
-        Ok(Record { key, value: bytes("value", &self.value)? })
+        let key = self.key.as_deref().map(|key| decode_field("key", key)).transpose()?;
+        Ok(Record { key, value: decode_field("value", &self.value)? })
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) enum OutputFormat {
 
 /// A record in the output of `consume --json`.
 #[derive(Serialize)]
-struct Line {
+struct JsonRecord {
     partition: u32,
     offset: u64,
     time: u64,
@@ -77,25 +77,25 @@ struct Line {
 
 /// Prints the batches of a log from an offset on, in the lossless format. Returns false once the reader has closed the pipe.
 pub(super) fn print_losslessly(partition: u32, batches: &[Batch], from: Offset) -> Result<bool, Failure> {
-    let mut printed = Vec::new();
+    let mut lines = Vec::new();
     for batch in batches {
         if let Some(OpaqueBatch { format, count, bytes, .. }) = OpaqueBatch::decode(&batch.records)? {
             let time = if batch.time == WallSeconds::UNKNOWN { UNKNOWN_TIME } else { batch.time.unix() };
             let line =
                 LosslessRecord::of(partition, batch.first.value(), time, &Record { key: None, value: bytes });
             serde_json::to_writer(
-                &mut printed,
+                &mut lines,
                 &LosslessRecord { opaque: Some(Opaque { format, count }), ..line },
             )?;
-            printed.push(b'\n');
+            lines.push(b'\n');
         } else {
             for consumed in &Consumed::decode(core::slice::from_ref(batch), from)? {
-                add_line(&mut printed, partition, consumed, OutputFormat::Lossless)?;
+                add_line(&mut lines, partition, consumed, OutputFormat::Lossless)?;
             }
         }
     }
-    let mut out = io::stdout().lock();
-    Ok(output::check_write(out.write_all(&printed).and_then(|()| out.flush())))
+    let mut stdout = io::stdout().lock();
+    Ok(output::record_write_result(stdout.write_all(&lines).and_then(|()| stdout.flush())))
 }
 
 /// Appends the line of a record.
@@ -109,13 +109,13 @@ pub(super) fn add_line(
     let offset = offset.value();
     // A consumed record without a time has zero there.
     let time = if *time == WallSeconds(0) { UNKNOWN_TIME } else { time.unix() };
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match format {
         OutputFormat::Value => lines.extend_from_slice(&record.value),
         OutputFormat::Json => {
-            let key = record.key.as_deref().map(text);
-            let value = text(&record.value);
-            serde_json::to_writer(&mut *lines, &Line { partition, offset, time, key, value })?;
+            let key = record.key.as_deref().map(to_text);
+            let value = to_text(&record.value);
+            serde_json::to_writer(&mut *lines, &JsonRecord { partition, offset, time, key, value })?;
         }
         OutputFormat::Lossless => {
             serde_json::to_writer(&mut *lines, &LosslessRecord::of(partition, offset, time, record))?

@@ -16,7 +16,7 @@ use crate::access::Access;
 use crate::output::{Failure, print_json};
 
 /// Time after which a partition is described without its end.
-const END_TIMEOUT: Duration = Duration::from_secs(3);
+const END_OFFSET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// List, describe, reset and delete consumer groups.
 #[derive(clap::Args)]
@@ -73,11 +73,15 @@ impl GroupSelector {
         GroupPositions::new(partitions.clone(), &self.group, &self.topic)
     }
 
-    fn needs<'a>(&'a self, partitions: &'a Arc<PartitionManager>, only: Option<u32>) -> NeededPartitions<'a> {
-        NeededPartitions { partitions, topic: &self.topic, only }
+    fn needed_partitions<'a>(
+        &'a self,
+        partitions: &'a Arc<PartitionManager>,
+        only_partition: Option<u32>,
+    ) -> NeededPartitions<'a> {
+        NeededPartitions { partitions, topic: &self.topic, only_partition }
     }
 
-    fn unknown(&self) -> Failure {
+    fn unknown_group_failure(&self) -> Failure {
         Failure(format!("there is no group {:?} for topic {:?}: see `group list`", self.group, self.topic))
     }
 }
@@ -106,8 +110,8 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
         Action::Describe { selector, json } => describe(&partitions, selector, *json).await,
         Action::Reset { selector, to, partition } => {
             selector
-                .needs(&partitions, *partition)
-                .while_reading(reset(&partitions, selector, *to, *partition))
+                .needed_partitions(&partitions, *partition)
+                .with_read_notice(reset(&partitions, selector, *to, *partition))
                 .await
         }
         Action::Delete(selector) => delete(&selector.positions(&partitions), selector).await,
@@ -137,30 +141,32 @@ pub(super) async fn rows(
     topic: &str,
 ) -> Result<(Vec<GroupMember>, Vec<Row>), Failure> {
     let positions = GroupPositions::new(partitions.clone(), group, topic);
-    let mut committed = positions.committed().await?;
+    let mut committed_positions = positions.committed().await?;
     let members = positions.members().await?;
-    if committed.is_empty() && members.is_empty() {
+    if committed_positions.is_empty() && members.is_empty() {
         return Ok((members, Vec::new()));
     }
     let mut row_tasks = JoinSet::new();
     for partition in 0..partitions.partitions(topic)? {
-        let owns = |member: &&GroupMember| member.partitions.contains(&partition);
-        let owner = members.iter().find(owns).map(|member| member.name.clone());
-        let stored = committed.remove(&partition).flatten();
+        let owns_partition = |member: &&GroupMember| member.partitions.contains(&partition);
+        let owner = members.iter().find(owns_partition).map(|member| member.name.clone());
+        let stored_position = committed_positions.remove(&partition).flatten();
         let mut consumer = Consumer::new(partitions.clone(), topic, partition, StartAt::Earliest);
         row_tasks.spawn(async move {
-            let log = timeout(END_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
+            let offsets = timeout(END_OFFSET_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
             // A position in an earlier topic of this name does not count.
-            let position = match stored {
-                Some(stored) if consumer.partition().is_none_or(|id| id == stored.partition()) => {
-                    Some(stored.offset())
+            let position = match stored_position {
+                Some(stored_position)
+                    if consumer.partition().is_none_or(|id| id == stored_position.partition()) =>
+                {
+                    Some(stored_position.offset())
                 }
                 Some(_) | None => None,
             };
-            let end = log.as_ref().map(|log| log.high_watermark.value());
-            let lag = log.map(|log| {
-                let next = log.start.max(position.unwrap_or_default());
-                log.high_watermark.value().saturating_sub(next.value())
+            let end = offsets.as_ref().map(|offsets| offsets.high_watermark.value());
+            let lag = offsets.map(|offsets| {
+                let next_offset = offsets.start.max(position.unwrap_or_default());
+                offsets.high_watermark.value().saturating_sub(next_offset.value())
             });
             Row { partition, position: position.map(Offset::value), end, lag, owner }
         });
@@ -176,11 +182,11 @@ async fn describe(
     json: bool,
 ) -> Result<(), Failure> {
     let (members, rows) = selector
-        .needs(partitions, None)
-        .while_reading(rows(partitions, &selector.group, &selector.topic))
+        .needed_partitions(partitions, None)
+        .with_read_notice(rows(partitions, &selector.group, &selector.topic))
         .await?;
     if rows.is_empty() {
-        return Err(selector.unknown());
+        return Err(selector.unknown_group_failure());
     }
     if json {
         print_json(&json!({ "members": members, "partitions": rows }))?;
@@ -188,12 +194,12 @@ async fn describe(
     }
     println!("{:>9} {:>12} {:>12} {:>12}  owner", "partition", "position", "end", "lag");
     for Row { partition, position, end, lag, owner } in rows {
-        let cell = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
+        let format_cell = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
         println!(
             "{partition:>9} {:>12} {:>12} {:>12}  {}",
-            cell(position),
-            cell(end),
-            cell(lag),
+            format_cell(position),
+            format_cell(end),
+            format_cell(lag),
             owner.as_deref().unwrap_or("-").escape_debug()
         );
     }
@@ -203,24 +209,24 @@ async fn describe(
 async fn reset(
     partitions: &Arc<PartitionManager>,
     selector: &GroupSelector,
-    to: Start,
-    only: Option<u32>,
+    start: Start,
+    only_partition: Option<u32>,
 ) -> Result<(), Failure> {
     let positions = selector.positions(partitions);
-    let count = partitions.partitions(&selector.topic)?;
-    let mut found = Vec::new();
-    let partition_numbers = match only {
+    let partition_count = partitions.partitions(&selector.topic)?;
+    let mut new_positions = Vec::new();
+    let partition_numbers = match only_partition {
         Some(number) => vec![number],
-        None => (0..count).collect(),
+        None => (0..partition_count).collect(),
     };
     for number in partition_numbers {
-        let position = to.position(partitions, &selector.topic, number).await;
-        found.push(
+        let position = start.position(partitions, &selector.topic, number).await;
+        new_positions.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
         );
     }
-    positions.store(&found).await?;
-    for position in found {
+    positions.store(&new_positions).await?;
+    for position in new_positions {
         println!("partition {} continues at offset {}", position.partition().number, position.offset());
     }
     Ok(())
@@ -231,7 +237,7 @@ async fn delete(positions: &GroupPositions, selector: &GroupSelector) -> Result<
         return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
     }
     if !positions.delete().await? {
-        return Err(selector.unknown());
+        return Err(selector.unknown_group_failure());
     }
     println!("deleted group {:?} of topic {:?}", selector.group, selector.topic);
     Ok(())

@@ -70,22 +70,22 @@ fn separator(text: &str) -> Result<String, String> {
         return Err("the separator must not be empty".to_owned());
     }
     let mut separator = String::new();
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        if letter != '\\' {
-            separator.push(letter);
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        if character != '\\' {
+            separator.push(character);
             continue;
         }
-        let escaped = match letters.clone().next() {
+        let escaped = match characters.clone().next() {
             Some('t') => Some('\t'),
             Some('0') => Some('\0'),
             Some('\\') => Some('\\'),
             Some(_) | None => None,
         };
         if escaped.is_some() {
-            letters.next();
+            characters.next();
         }
-        separator.push(escaped.unwrap_or(letter));
+        separator.push(escaped.unwrap_or(character));
     }
     Ok(separator)
 }
@@ -97,31 +97,31 @@ impl ProduceOptions {
             AckLevel::Leader => Acks::Leader,
             AckLevel::All => Acks::All,
         };
-        let default = ProducerSettings { acks, ..ProducerSettings::default() };
+        let base_settings = ProducerSettings { acks, ..ProducerSettings::default() };
         match self.timeout_s.map(Duration::from_secs).or(self.access.timeout) {
-            Some(total) => {
-                let timeout = total.min(TIMEOUT_MAX);
+            Some(total_timeout) => {
+                let timeout = total_timeout.min(TIMEOUT_MAX);
                 // `patience` is the additional time for a record that is certainly not written yet.
-                ProducerSettings { timeout, patience: total - timeout, ..default }
+                ProducerSettings { timeout, patience: total_timeout - timeout, ..base_settings }
             }
-            None => ProducerSettings { patience: Duration::MAX, ..default },
+            None => ProducerSettings { patience: Duration::MAX, ..base_settings },
         }
     }
 
     /// Parses a line of the input, for a topic with this number of partitions.
     fn parse_line(&self, line: &[u8], partition_count: u32) -> Result<ParsedLine, String> {
         if !self.base64 {
-            let record = split(line, self.key_separator.as_deref());
+            let record = split_key_and_value(line, self.key_separator.as_deref());
             return Ok(ParsedLine { partition: self.partition, record, opaque: None });
         }
-        let exact: LosslessRecord = serde_json::from_slice(line)
+        let lossless_record: LosslessRecord = serde_json::from_slice(line)
             .map_err(|error| format!("not a line that `consume --base64` prints: {error}"))?;
-        let original_partition = exact.partition.filter(|number| *number < partition_count);
+        let original_partition = lossless_record.partition.filter(|number| *number < partition_count);
         let partition = self.partition.or(original_partition);
-        if exact.opaque.is_some() && partition.is_none() {
+        if lossless_record.opaque.is_some() && partition.is_none() {
             return Err("the topic lacks the partition of this opaque batch: use `--partition`".to_owned());
         }
-        Ok(ParsedLine { partition, record: exact.record()?, opaque: exact.opaque })
+        Ok(ParsedLine { partition, record: lossless_record.record()?, opaque: lossless_record.opaque })
     }
 }
 
@@ -140,41 +140,45 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     if let Some(number) = options.partition {
         partitions.partition_for(&options.topic, RouteBy::Partition(number))?;
     }
-    let count = partitions.partitions(&options.topic)?;
+    let partition_count = partitions.partitions(&options.topic)?;
     let producer = Arc::new(Producer::new(partitions.clone(), &options.topic, options.settings()));
-    let needed = NeededPartitions { partitions: &partitions, topic: &options.topic, only: options.partition };
+    let needed_partitions = NeededPartitions {
+        partitions: &partitions,
+        topic: &options.topic,
+        only_partition: options.partition,
+    };
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
     let mut number = 0_u64;
-    let mut ended = None;
+    let mut input_result = None;
     // When to say what the command waits for. It is `None` after that notice, until all lines that were waiting have a result.
     let mut notice_at = None;
     let mut has_seen_key = false;
     loop {
         tokio::select! {
             biased;
-            Some(sent) = sends.join_next() => {
-                let (number, result) = sent?;
+            Some(joined) = sends.join_next() => {
+                let (number, result) = joined?;
                 tally.record(number, result.map_err(|failure| failure.to_string()));
                 if notice_at.is_some() {
                     notice_at = Some(Instant::now() + NOTICE_AFTER);
                 }
             }
-            line = lines.next(), if ended.is_none() && sends.len() < IN_FLIGHT_MAX => {
+            line = lines.next(), if input_result.is_none() && sends.len() < IN_FLIGHT_MAX => {
                 let line = match line {
                     Ok(Some(line)) => line,
                     Ok(None) => {
-                        ended = Some(Ok(()));
+                        input_result = Some(Ok(()));
                         continue;
                     }
                     Err(error) => {
-                        ended = Some(Err(error));
+                        input_result = Some(Err(error));
                         continue;
                     }
                 };
                 number += 1;
-                match options.parse_line(&line, count) {
+                match options.parse_line(&line, partition_count) {
                     Err(problem) => tally.record(number, Err(problem)),
                     Ok(parsed_line) => {
                         if parsed_line.record.key.is_some() {
@@ -190,7 +194,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             }
             () = sleep_until(notice_at.unwrap_or_else(Instant::now)), if notice_at.is_some() && !sends.is_empty() => {
                 notice_at = None;
-                eprintln!("waiting for {}", needed.awaited_by_write());
+                eprintln!("waiting for {}", needed_partitions.awaited_by_write());
             }
             else => break,
         }
@@ -203,7 +207,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     }
     tally.print();
     client.close();
-    if let Some(Err(error)) = ended {
+    if let Some(Err(error)) = input_result {
         return Err(Failure(format!("cannot read the input after line {number}: {error}")));
     }
     tally.check(number)
@@ -223,27 +227,27 @@ async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceF
 /// Results of the lines so far.
 #[derive(Default)]
 struct Tally {
-    written: u64,
-    failed: u64,
-    used: BTreeSet<u32>,
+    written_count: u64,
+    failed_count: u64,
+    used_partitions: BTreeSet<u32>,
 }
 
 impl Tally {
     fn print(&self) {
         println!(
             "{} written, to {}",
-            counted_are(self.written, "record"),
-            counted(self.used.len(), "partition")
+            counted_are(self.written_count, "record"),
+            counted(self.used_partitions.len(), "partition")
         );
     }
 
     /// Fails if any of so many lines has failed.
-    fn check(&self, lines: u64) -> Result<(), Failure> {
-        match self.failed {
+    fn check(&self, line_count: u64) -> Result<(), Failure> {
+        match self.failed_count {
             0 => Ok(()),
-            failed => Err(Failure(format!(
-                "{failed} of {} failed, or may not have been written",
-                counted(lines, "line")
+            failed_count => Err(Failure(format!(
+                "{failed_count} of {} failed, or may not have been written",
+                counted(line_count, "line")
             ))),
         }
     }
@@ -251,11 +255,11 @@ impl Tally {
     fn record(&mut self, number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
-                self.written += 1;
-                self.used.insert(written.partition.number);
+                self.written_count += 1;
+                self.used_partitions.insert(written.partition.number);
             }
             Err(problem) => {
-                self.failed += 1;
+                self.failed_count += 1;
                 eprintln!("line {number}: {problem}");
             }
         }
@@ -283,7 +287,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
 }
 
 /// Splits a line into key and value.
-fn split(line: &[u8], separator: Option<&str>) -> Record {
+fn split_key_and_value(line: &[u8], separator: Option<&str>) -> Record {
     if let Some(separator) = separator
         && let Some(key_end) = line.windows(separator.len()).position(|window| window == separator.as_bytes())
     {
@@ -310,9 +314,9 @@ mod tests {
 
     #[test]
     fn a_key_ends_at_the_first_separator() {
-        let record = split(b"caf\xe9: 1: 2", Some(": "));
+        let record = split_key_and_value(b"caf\xe9: 1: 2", Some(": "));
         assert_eq!((record.key.as_deref(), &record.value[..]), (Some(&b"caf\xe9"[..]), &b"1: 2"[..]));
-        assert_eq!(split(b"none", Some(": ")).key, None);
+        assert_eq!(split_key_and_value(b"none", Some(": ")).key, None);
     }
 
     #[test]

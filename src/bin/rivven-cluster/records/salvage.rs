@@ -43,8 +43,9 @@ type Store = Salvage<ReadOnly<SystemFolder>>;
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     let (path, owner) = options.data_dir.find()?;
     let folder = SystemFolder::look(&path)?;
-    let quarantine_number =
-        |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
+    let quarantine_number = |topic_name_of: &String| {
+        topic_name_of.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok()
+    };
     let latest_quarantine = folder.list()?.iter().filter_map(quarantine_number).max();
     let prefix = match (options.damaged, latest_quarantine) {
         (Some(number), _) => format!("damaged.{number}."),
@@ -57,25 +58,25 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         eprintln!("showing topic IDs instead of names: {failure}");
         Metadata::default()
     });
-    let name = |id: PartitionId| {
+    let topic_name_of = |id: PartitionId| {
         metadata.topic(id.topic).map_or_else(|| id.topic.to_string(), |topic| topic.spec.name.clone())
     };
     let logs = store.logs();
     if let Some(topic) = &options.topic {
-        let mut chosen = logs.iter().filter(|(id, _)| name(*id) == *topic).peekable();
-        if chosen.peek().is_none() {
+        let mut topic_logs = logs.iter().filter(|(id, _)| topic_name_of(*id) == *topic).peekable();
+        if topic_logs.peek().is_none() {
             return Err(Failure(format!(
                 "{prefix}log-* has no topic {topic:?}: omit --topic to list the topics"
             )));
         }
-        return chosen.try_for_each(|(id, log)| {
+        return topic_logs.try_for_each(|(id, log)| {
             eprintln!("{topic}/{}: {}", id.number, describe(log));
             print_records(&mut store, id, log)
         });
     }
     println!("{prefix}log-*: lost writes: {}", store.lost_writes());
     for (id, log) in logs.iter() {
-        println!("{}/{}: {}", name(id), id.number, describe(log));
+        println!("{}/{}: {}", topic_name_of(id), id.number, describe(log));
     }
     if let Some(out) = &options.out {
         let contents = write_file(&mut store, &owner, out)?;
@@ -93,29 +94,31 @@ fn read_metadata(store: &mut Store) -> Result<Metadata, Failure> {
 
 /// Says how many records of a log are left, and which ones are known to be missing.
 fn describe(log: &Log<()>) -> String {
-    let end = log.end().max(log.high_watermark());
-    let mut at = log.start();
-    let mut remaining = 0;
+    let log_end = log.end().max(log.high_watermark());
+    let mut next_offset = log.start();
+    let mut intact_count = 0;
     let mut gaps = String::new();
     // An empty batch at the end reveals a gap before it.
-    for (first, batch_end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
-        if at < first {
-            gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);
+    for (batch_start, batch_end) in
+        log.batches().map(|batch| (batch.first, batch.end())).chain([(log_end, log_end)])
+    {
+        if next_offset < batch_start {
+            gaps += &format!("; offsets {next_offset} to {} are lost", batch_start.value() - 1);
         }
-        remaining += batch_end.value().saturating_sub(first.max(at).value());
-        at = batch_end;
+        intact_count += batch_end.value().saturating_sub(batch_start.max(next_offset).value());
+        next_offset = batch_end;
     }
-    format!("{} left{gaps}", counted_are(remaining, "record"))
+    format!("{} left{gaps}", counted_are(intact_count, "record"))
 }
 
 fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {
     let mut from = log.start();
     loop {
         let batches = store.read(&Read { partition, from, until: log.end(), bytes: READ_BYTES })?;
-        let Some(last) = batches.last() else { return Ok(()) };
+        let Some(last_batch) = batches.last() else { return Ok(()) };
         if !print_losslessly(partition.number, &batches, from)? {
             return Ok(());
         }
-        from = last.end();
+        from = last_batch.end();
     }
 }

@@ -45,7 +45,7 @@ pub struct NeededPartitions<'a> {
     pub partitions: &'a Arc<PartitionManager>,
     pub topic: &'a str,
     /// `None` for all partitions of the topic.
-    pub only: Option<u32>,
+    pub only_partition: Option<u32>,
 }
 
 /// A partition through which its leader can be probed. The one with the smallest ISR sorts first.
@@ -59,7 +59,7 @@ impl NeededPartitions<'_> {
     /// Returns what a slow write waits for.
     pub fn awaited_by_write(&self) -> String {
         let topic = self.topic;
-        self.missing_leader().or_else(|| self.missing_replicas()).unwrap_or_else(|| {
+        self.describe_missing_leader().or_else(|| self.describe_missing_replicas()).unwrap_or_else(|| {
             format!(
                 "the in-sync replicas of topic {topic} to acknowledge the write; see `topic describe {topic}`"
             )
@@ -69,12 +69,12 @@ impl NeededPartitions<'_> {
     /// Runs `read`, and says once if a partition cannot be read.
     ///
     /// The duration of a read shows nothing, because it also waits for new records and for the reader of the output.
-    pub async fn while_reading<T>(&self, read: impl Future<Output = T>) -> T {
+    pub async fn with_read_notice<T>(&self, read: impl Future<Output = T>) -> T {
         let notice = async {
             sleep(PROBE_AFTER).await;
-            let mut silent = self.silent_leader().await;
+            let mut silent_leader_notice = self.describe_silent_leader().await;
             loop {
-                match self.missing_leader().or(silent.take()) {
+                match self.describe_missing_leader().or(silent_leader_notice.take()) {
                     Some(awaited) => return awaited,
                     None => sleep(NOTICE_AFTER).await,
                 }
@@ -83,30 +83,31 @@ impl NeededPartitions<'_> {
         race_with_notice(read, notice).await
     }
 
-    fn missing_leader(&self) -> Option<String> {
+    fn describe_missing_leader(&self) -> Option<String> {
         let topic = self.topic;
-        let number = self.find(|number, partition, _| partition.leader.is_none().then_some(number))?;
+        let number =
+            self.find_map_needed(|number, partition, _| partition.leader.is_none().then_some(number))?;
         Some(format!(
             "partition {number} of topic {topic}, which has no leader; see `topic describe {topic}`"
         ))
     }
 
-    fn missing_replicas(&self) -> Option<String> {
+    fn describe_missing_replicas(&self) -> Option<String> {
         let topic = self.topic;
-        self.find(|number, partition, needed| {
-            let in_sync = partition.in_sync.len();
-            (in_sync < needed).then(|| {
+        self.find_map_needed(|number, partition, min_in_sync| {
+            let in_sync_count = partition.in_sync.len();
+            (in_sync_count < min_in_sync).then(|| {
                 format!(
-                    "{needed} in-sync replicas of partition {number} of topic {topic}, which has {in_sync}; see `topic describe {topic}`"
+                    "{min_in_sync} in-sync replicas of partition {number} of topic {topic}, which has {in_sync_count}; see `topic describe {topic}`"
                 )
             })
         })
     }
 
     /// Asks each leader for the offsets of its partition with the smallest ISR, and names one that does not tell them.
-    async fn silent_leader(&self) -> Option<String> {
+    async fn describe_silent_leader(&self) -> Option<String> {
         // For each leader, the partition with the smallest ISR.
-        let mut weakest = BTreeMap::new();
+        let mut candidates_by_leader = BTreeMap::new();
         self.partitions.with_metadata(|metadata| {
             let Some((_, topic)) = metadata.topic_named(self.topic) else { return };
             for (number, partition) in (0..).zip(&topic.partitions) {
@@ -114,13 +115,13 @@ impl NeededPartitions<'_> {
                     && let Some(leader) = partition.leader
                 {
                     let candidate = ProbeCandidate { in_sync_count: partition.in_sync.len(), number };
-                    let chosen = weakest.entry(leader).or_insert(candidate);
-                    *chosen = candidate.min(*chosen);
+                    let best_candidate = candidates_by_leader.entry(leader).or_insert(candidate);
+                    *best_candidate = candidate.min(*best_candidate);
                 }
             }
         });
         let mut probes = JoinSet::new();
-        for (leader, ProbeCandidate { number, .. }) in weakest {
+        for (leader, ProbeCandidate { number, .. }) in candidates_by_leader {
             let mut consumer = Consumer::new(self.partitions.clone(), self.topic, number, StartAt::Earliest);
             probes.spawn(async move {
                 let is_silent = timeout(NOTICE_AFTER, consumer.offsets()).await.is_err();
@@ -129,22 +130,23 @@ impl NeededPartitions<'_> {
         }
         let (number, leader) = probes.join_all().await.into_iter().flatten().min()?;
         // A new leader does not know the high watermark until enough replicas are in sync.
-        let awaited = NeededPartitions { only: Some(number), ..*self }.missing_replicas();
+        let awaited = NeededPartitions { only_partition: Some(number), ..*self }.describe_missing_replicas();
         Some(awaited.unwrap_or_else(|| {
             format!("an answer from node {leader}, which leads partition {number} of topic {}", self.topic)
         }))
     }
 
     fn includes(&self, number: u32) -> bool {
-        self.only.is_none_or(|only| only == number)
+        self.only_partition.is_none_or(|only_partition| only_partition == number)
     }
 
     /// Returns the first result of `visit`, which gets each partition with its number and its minimum ISR size.
-    fn find<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
+    fn find_map_needed<T>(&self, mut visit: impl FnMut(u32, &Partition, usize) -> Option<T>) -> Option<T> {
         self.partitions.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(self.topic)?;
-            let mut needed = (0..).zip(&topic.partitions).filter(|(number, _)| self.includes(*number));
-            needed.find_map(|(number, partition)| {
+            let mut needed_partitions =
+                (0..).zip(&topic.partitions).filter(|(number, _)| self.includes(*number));
+            needed_partitions.find_map(|(number, partition)| {
                 visit(number, partition, partition.min_in_sync(topic.spec.min_in_sync))
             })
         })

@@ -51,23 +51,24 @@ impl Start {
         self,
         partitions: &Arc<PartitionManager>,
         topic: &str,
-        number: u32,
+        partition_number: u32,
     ) -> Result<RecordPosition, ConsumeFailure> {
-        let at =
-            self.resolve(&mut Consumer::new(partitions.clone(), topic, number, StartAt::Earliest)).await?;
+        let start_at = self
+            .resolve(&mut Consumer::new(partitions.clone(), topic, partition_number, StartAt::Earliest))
+            .await?;
         // Finding a position involves no group, so the name of the group is empty.
-        GroupPositions::new(partitions.clone(), "", topic).find(number, at).await
+        GroupPositions::new(partitions.clone(), "", topic).find(partition_number, start_at).await
     }
 
     /// Finds the position in the partition of a consumer, which does not move.
     pub(super) async fn resolve(self, consumer: &mut Consumer) -> Result<StartAt, ConsumeFailure> {
         match self {
-            Start::At(at) => Ok(at),
+            Start::At(start_at) => Ok(start_at),
             Start::Time(time) => consumer.offset_at_time(time).await.map(StartAt::Offset),
-            Start::Last(count) => {
-                let log = consumer.offsets().await?;
-                let first = Offset::new(log.high_watermark.value().saturating_sub(count));
-                Ok(StartAt::Offset(first.max(log.start)))
+            Start::Last(record_count) => {
+                let offsets = consumer.offsets().await?;
+                let first_offset = Offset::new(offsets.high_watermark.value().saturating_sub(record_count));
+                Ok(StartAt::Offset(first_offset.max(offsets.start)))
             }
         }
     }

@@ -7,7 +7,7 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::quic::{Client, Ordered};
 
 use crate::access::{Access, id, ids};
-use crate::confirm::is_confirmed;
+use crate::confirm::confirm_by_name;
 use crate::output::Failure;
 use crate::plural::counted;
 
@@ -41,28 +41,28 @@ struct PlannedElection {
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
     let (client, manager) = options.access.as_operator().partitions().await?;
-    let elections = manager.with_metadata(|metadata| choose(metadata, options))?;
+    let elections = manager.with_metadata(|metadata| plan_elections(metadata, options))?;
     if elections.is_empty() {
         client.close();
         println!("no leader to elect");
         return Ok(());
     }
-    if !options.yes && !is_confirmed("topic", &options.name)? {
+    if !options.yes && !confirm_by_name("topic", &options.name)? {
         return Err(Failure("nothing was changed".to_owned()));
     }
-    let ordered = propose_elections(&client, &elections).await;
+    let result = propose_elections(&client, &elections).await;
     client.close();
-    ordered
+    result
 }
 
 /// Chooses the new leaders, and prints them with what may be lost.
-fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>, Failure> {
+fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>, Failure> {
     let name = &options.name;
-    let (topic, record) =
+    let (topic_id, topic_record) =
         metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
-    let wanted = options.node.map(id).transpose()?;
+    let requested_leader = options.node.map(id).transpose()?;
     let mut elections = Vec::new();
-    for (number, partition) in (0..).zip(&record.partitions) {
+    for (number, partition) in (0..).zip(&topic_record.partitions) {
         let is_named = options.partitions.contains(&number);
         if is_named && let Some(leader) = partition.leader {
             println!("partition {number}: node {leader} leads it, so no election is needed");
@@ -71,16 +71,17 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>
         if partition.leader.is_some() || !is_selected {
             continue;
         }
-        let Some(leader) = candidate(metadata, partition, wanted) else {
+        let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
             println!("partition {number}: none of the replicas {} can lead", ids(&partition.replicas));
             continue;
         };
-        let others: Vec<NodeId> = partition.replicas.iter().copied().filter(|node| *node != leader).collect();
+        let other_replicas: Vec<NodeId> =
+            partition.replicas.iter().copied().filter(|node| *node != leader).collect();
         println!("partition {number}: node {leader} will lead");
-        match (&partition.eligible[..], &others[..]) {
+        match (&partition.eligible[..], &other_replicas[..]) {
             ([], []) => println!("  LOST: records that other nodes had and the new leader lacks"),
-            ([], others) => {
-                println!("  LOST: records that {} may have and the new leader lacks", ids(others))
+            ([], other_replicas) => {
+                println!("  LOST: records that {} may have and the new leader lacks", ids(other_replicas))
             }
             (eligible, _) => println!(
                 "  LOST: records that the new leader lacks: start a node that has them instead, if you can ({})",
@@ -88,7 +89,7 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>
             ),
         }
         elections.push(PlannedElection {
-            partition: PartitionId { topic, number },
+            partition: PartitionId { topic: topic_id, number },
             epoch: partition.epoch,
             leader,
         });
@@ -97,19 +98,23 @@ fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>
 }
 
 /// Returns the node that can lead: the requested one, or the one that probably has the most records.
-fn candidate(metadata: &Metadata, partition: &Partition, wanted: Option<NodeId>) -> Option<NodeId> {
+fn choose_leader(
+    metadata: &Metadata,
+    partition: &Partition,
+    requested_leader: Option<NodeId>,
+) -> Option<NodeId> {
     let is_active =
         |node: &NodeId| metadata.node(*node).is_some_and(|record| record.state == NodeState::Active);
-    let adding: Vec<NodeId> = partition.adding().collect();
+    let adding_replicas: Vec<NodeId> = partition.adding().collect();
     // A formerly eligible (`doubted`) replica comes first, and one that is still being added comes last.
-    let active = partition.replicas.iter().copied().filter(is_active);
-    active
-        .filter(|node| wanted.is_none_or(|wanted| wanted == *node))
-        .min_by_key(|node| (!partition.doubted.contains(node), adding.contains(node)))
+    let active_replicas = partition.replicas.iter().copied().filter(is_active);
+    active_replicas
+        .filter(|node| requested_leader.is_none_or(|requested_leader| requested_leader == *node))
+        .min_by_key(|node| (!partition.doubted.contains(node), adding_replicas.contains(node)))
 }
 
 async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Result<(), Failure> {
-    let mut failed = 0;
+    let mut failed_count = 0;
     for PlannedElection { partition, epoch, leader } in elections {
         let election = Election::Unclean(*leader);
         let command = Command::ElectLeader { partition: *partition, epoch: *epoch, election };
@@ -118,21 +123,24 @@ async fn propose_elections(client: &Client, elections: &[PlannedElection]) -> Re
             Ok(Outcome::Changed | Outcome::Same) => {
                 println!("partition {}: node {leader} leads", partition.number);
             }
-            Err(Refusal::IsEligible(found)) => {
-                println!("partition {}: node {found} leads, and no record was lost", partition.number);
+            Err(Refusal::IsEligible(eligible_node)) => {
+                println!(
+                    "partition {}: node {eligible_node} leads, and no record was lost",
+                    partition.number
+                );
             }
             Ok(_) => {
                 return Err(Failure("unexpected answer from the cluster: see `topic describe`".to_owned()));
             }
             Err(refusal) => {
-                failed += 1;
+                failed_count += 1;
                 println!("partition {}: {refusal}", partition.number);
             }
         }
     }
-    if failed > 0 {
+    if failed_count > 0 {
         return Err(Failure(format!(
-            "the election failed for {failed} of {}",
+            "the election failed for {failed_count} of {}",
             counted(elections.len(), "partition")
         )));
     }

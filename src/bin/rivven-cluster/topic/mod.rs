@@ -164,20 +164,24 @@ impl RetentionOptions {
 /// Default time that the creation of a topic waits for enough active nodes.
 pub const NODE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-async fn create(manager: &PartitionManager, new: NewTopic, wait_limit: Duration) -> Result<(), Failure> {
-    let name = new.name.clone();
-    let before = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
-    let id = match manager.create_topic(new.clone()).await {
+async fn create(
+    manager: &PartitionManager,
+    new_topic: NewTopic,
+    wait_limit: Duration,
+) -> Result<(), Failure> {
+    let name = new_topic.name.clone();
+    let existing_id = manager.with_metadata(|metadata| metadata.topic_named(&name).map(|(id, _)| id));
+    let id = match manager.create_topic(new_topic.clone()).await {
         // Nodes that have just been started are active in a moment.
         Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, nodes })) => {
             let awaited =
                 || format!("{}, one for each replica; available: {nodes}", counted(replicas, "active node"));
             let _ = with_notice(timeout(wait_limit, manager.wait_for_nodes(replicas.into())), awaited).await;
-            manager.create_topic(new).await?
+            manager.create_topic(new_topic).await?
         }
         result => result?,
     };
-    let state = if before == Some(id) { "exists" } else { "is created" };
+    let state = if existing_id == Some(id) { "exists" } else { "is created" };
     println!("topic {name} {state}, with the id {id}");
     Ok(())
 }
@@ -189,13 +193,13 @@ async fn delete(
 ) -> Result<(), Failure> {
     if confirmation.is_needed() {
         let all_offsets = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
-        let records: u64 = all_offsets.iter().flatten().map(offsets::PartitionOffsets::records).sum();
+        let records: u64 = all_offsets.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
         let records = match all_offsets.iter().filter(|offsets| offsets.is_none()).count() {
             0 => counted(records, "record"),
-            silent => format!(
+            silent_count => format!(
                 "at least {} (no answer from {})",
                 counted(records, "record"),
-                counted(silent, "partition")
+                counted(silent_count, "partition")
             ),
         };
         let partitions = counted(all_offsets.len(), "partition");
@@ -208,28 +212,32 @@ async fn delete(
 }
 
 /// Changes the settings of a topic in an order that never puts its minimum ISR size above its replication factor.
-async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &TopicSpec) -> Result<(), Failure> {
-    let TopicSpec { name, replicas, min_in_sync, retention, .. } = after;
-    if replicas < min_in_sync && *replicas != before.replicas {
+async fn configure(
+    manager: &PartitionManager,
+    old_spec: &TopicSpec,
+    new_spec: &TopicSpec,
+) -> Result<(), Failure> {
+    let TopicSpec { name, replicas, min_in_sync, retention, .. } = new_spec;
+    if replicas < min_in_sync && *replicas != old_spec.replicas {
         return Err(Failure(format!(
             "a replication factor of {replicas} is below the minimum of {min_in_sync} in-sync replicas; add `--min-in-sync {replicas}` or less"
         )));
     }
-    if *replicas > before.replicas {
+    if *replicas > old_spec.replicas {
         manager.set_replication_factor(name, *replicas).await?;
     }
-    let min_in_sync = (*min_in_sync != before.min_in_sync).then_some(*min_in_sync);
+    let min_in_sync = (*min_in_sync != old_spec.min_in_sync).then_some(*min_in_sync);
     manager
         .configure_topic(name, TopicChanges { min_in_sync, retention: Some(*retention), recovery: None })
         .await?;
-    if *replicas < before.replicas {
+    if *replicas < old_spec.replicas {
         manager.set_replication_factor(name, *replicas).await?;
     }
     println!("topic {name} is configured");
-    if *replicas != before.replicas {
-        let minimum = after.min_in_sync;
+    if *replicas != old_spec.replicas {
+        let required_in_sync = new_spec.min_in_sync;
         eprintln!(
-            "note: `plan show` lists the moves to a factor of {replicas}; writes need {minimum} in sync (`--min-in-sync`)"
+            "note: `plan show` lists the moves to a factor of {replicas}; writes need {required_in_sync} in sync (`--min-in-sync`)"
         );
     }
     Ok(())
@@ -237,39 +245,50 @@ async fn configure(manager: &PartitionManager, before: &TopicSpec, after: &Topic
 
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep } => {
-            keep.warn_of_mistakes();
+        Action::Create {
+            access,
+            name,
+            partitions,
+            replicas,
+            min_in_sync,
+            unclean,
+            keep: retention_options,
+        } => {
+            retention_options.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
-            let new = NewTopic {
+            let new_topic = NewTopic {
                 replicas: *replicas,
                 min_in_sync: *min_in_sync,
                 recovery,
-                retention: Retention { bytes: keep.keep_bytes, seconds: keep.keep_seconds },
+                retention: Retention {
+                    bytes: retention_options.keep_bytes,
+                    seconds: retention_options.keep_seconds,
+                },
                 ..NewTopic::new(name, *partitions)
             };
-            create(&manager, new, access.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
+            create(&manager, new_topic, access.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
-        Action::Configure { access, name, replicas, min_in_sync, keep, keep_all } => {
-            keep.warn_of_mistakes();
+        Action::Configure { access, name, replicas, min_in_sync, keep: retention_options, keep_all } => {
+            retention_options.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
-            let unknown = || Failure(format!("topic {name:?} does not exist"));
+            let unknown_topic = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager
                 .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
-            let before = spec.ok_or_else(unknown)?;
-            let kept = if *keep_all { Retention::default() } else { before.retention };
-            let after = TopicSpec {
+            let before = spec.ok_or_else(unknown_topic)?;
+            let base_retention = if *keep_all { Retention::default() } else { before.retention };
+            let new_spec = TopicSpec {
                 replicas: replicas.unwrap_or(before.replicas),
                 min_in_sync: min_in_sync.unwrap_or(before.min_in_sync),
                 retention: Retention {
-                    bytes: keep.keep_bytes.or(kept.bytes),
-                    seconds: keep.keep_seconds.or(kept.seconds),
+                    bytes: retention_options.keep_bytes.or(base_retention.bytes),
+                    seconds: retention_options.keep_seconds.or(base_retention.seconds),
                 },
                 ..before.clone()
             };
-            if replicas.is_some() || min_in_sync.is_some() || keep.is_given() || *keep_all {
-                configure(&manager, &before, &after).await?;
+            if replicas.is_some() || min_in_sync.is_some() || retention_options.is_given() || *keep_all {
+                configure(&manager, &before, &new_spec).await?;
             } else {
                 println!(
                     "topic {name} is unchanged, because no setting was given: see `topic configure --help`"
@@ -287,10 +306,10 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             show::describe(&Arc::new(manager), name.as_deref(), *json).await?;
             client.close();
         }
-        Action::Extend { access, name, by } => {
+        Action::Extend { access, name, by: added_count } => {
             let (client, manager) = access.partitions().await?;
-            manager.add_partitions(name, *by).await?;
-            println!("topic {name} has {}", counted(*by, "more partition"));
+            manager.add_partitions(name, *added_count).await?;
+            println!("topic {name} has {}", counted(*added_count, "more partition"));
             client.close();
         }
         Action::Trim { access, name, partition, before } => {

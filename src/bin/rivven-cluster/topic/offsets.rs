@@ -26,7 +26,7 @@ pub(super) struct PartitionOffsets {
 
 impl PartitionOffsets {
     /// Returns the number of committed records.
-    pub(super) fn records(&self) -> u64 {
+    pub(super) fn record_count(&self) -> u64 {
         self.high_watermark.value().saturating_sub(self.start.value())
     }
 }
@@ -36,18 +36,20 @@ pub(super) async fn fetch_offsets(
     manager: Arc<PartitionManager>,
     name: String,
 ) -> Result<Vec<Option<PartitionOffsets>>, PartitionError> {
-    let count = manager.partitions(&name)?;
+    let partition_count = manager.partitions(&name)?;
     let mut requests = JoinSet::new();
-    for number in 0..count {
-        let mut consumer = Consumer::new(manager.clone(), &name, number, StartAt::Earliest);
-        requests.spawn(async move { (number, timeout(TIMEOUT, consumer.offsets()).await) });
+    for partition_number in 0..partition_count {
+        let mut consumer = Consumer::new(manager.clone(), &name, partition_number, StartAt::Earliest);
+        requests.spawn(async move { (partition_number, timeout(TIMEOUT, consumer.offsets()).await) });
     }
-    let mut all = vec![None; to_usize(count)];
-    for (number, answer) in requests.join_all().await {
-        let Ok(Ok(Offsets { start, high_watermark, end, followers })) = answer else { continue };
-        let behind = |(node, has): (NodeId, Offset)| (node, end.value().saturating_sub(has.value()));
-        let lag = followers.into_iter().map(behind).collect();
-        all[to_usize(number)] = Some(PartitionOffsets { start, high_watermark, end, lag });
+    let mut offsets_by_partition = vec![None; to_usize(partition_count)];
+    for (partition_number, response) in requests.join_all().await {
+        let Ok(Ok(Offsets { start, high_watermark, end, followers })) = response else { continue };
+        let lag_of =
+            |(node, follower_end): (NodeId, Offset)| (node, end.value().saturating_sub(follower_end.value()));
+        let lag = followers.into_iter().map(lag_of).collect();
+        offsets_by_partition[to_usize(partition_number)] =
+            Some(PartitionOffsets { start, high_watermark, end, lag });
     }
-    Ok(all)
+    Ok(offsets_by_partition)
 }

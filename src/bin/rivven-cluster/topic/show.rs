@@ -26,7 +26,7 @@ struct Description<'a> {
 pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     if json {
         let topics: Vec<Description> =
-            metadata.topics().map(|(id, topic)| describe_as(metadata, id, topic, &[])).collect();
+            metadata.topics().map(|(id, topic)| description_of(metadata, id, topic, &[])).collect();
         print_json(&topics)?;
         return Ok(());
     }
@@ -35,14 +35,14 @@ pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
         "topic", "partitions", "replicas", "min in sync", "leaderless", "under-replicated"
     );
     for (_, topic) in metadata.topics() {
-        let leaderless = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
+        let leaderless_count = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
         let spec = &topic.spec;
         let is_under_replicated = |partition: &&Partition| {
             partition.in_sync.len() < partition.replicas.len().max(spec.replicas.into())
         };
-        let under_replicated = topic.partitions.iter().filter(is_under_replicated).count();
+        let under_replicated_count = topic.partitions.iter().filter(is_under_replicated).count();
         println!(
-            "{:<32} {:>10} {:>9} {:>11} {leaderless:>10} {under_replicated:>16}",
+            "{:<32} {:>10} {:>9} {:>11} {leaderless_count:>10} {under_replicated_count:>16}",
             spec.name,
             topic.partitions.len(),
             spec.replicas,
@@ -52,7 +52,7 @@ pub(super) fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe_as<'a>(
+fn description_of<'a>(
     metadata: &Metadata,
     id: TopicId,
     topic: &'a Topic,
@@ -76,22 +76,22 @@ pub(super) async fn describe(
     let requests: Vec<_> =
         names.iter().map(|name| tokio::spawn(fetch_offsets(manager.clone(), name.clone()))).collect();
     let mut offsets = Vec::new();
-    for answer in requests {
+    for request in requests {
         // A topic that does not exist is noticed below.
-        offsets.push(answer.await?.unwrap_or_default());
+        offsets.push(request.await?.unwrap_or_default());
     }
     manager.with_metadata(|metadata| {
-        let found = names.iter().zip(&offsets).filter_map(|(name, offsets)| {
+        let descriptions = names.iter().zip(&offsets).filter_map(|(name, offsets)| {
             let (id, topic) = metadata.topic_named(name)?;
-            Some(describe_as(metadata, id, topic, offsets))
+            Some(description_of(metadata, id, topic, offsets))
         });
-        let found: Vec<Description> = found.collect();
-        match (name, &found[..]) {
+        let descriptions: Vec<Description> = descriptions.collect();
+        match (name, &descriptions[..]) {
             (Some(name), []) => Err(Failure(format!("topic {name:?} does not exist"))),
             (Some(_), [only]) if json => print_json(only),
-            _ if json => print_json(&found),
+            _ if json => print_json(&descriptions),
             _ => {
-                for (index, description) in found.iter().enumerate() {
+                for (index, description) in descriptions.iter().enumerate() {
                     if index > 0 {
                         println!();
                     }
@@ -115,11 +115,11 @@ fn print_description(metadata: &Metadata, description: &Description) {
     );
     println!("kept: {}", spec.retention);
     for (node, record) in metadata.nodes().filter(|(_, record)| record.state != NodeState::Active) {
-        let what = match record.state {
+        let state = match record.state {
             NodeState::Fenced => format!("fenced: {}", record.reason),
             NodeState::ShuttingDown | NodeState::Active => "shutting down".to_owned(),
         };
-        println!("node {node} at {} is {what}", record.address);
+        println!("node {node} at {} is {state}", record.address);
     }
     println!(
         "{:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  leadership",
@@ -127,8 +127,8 @@ fn print_description(metadata: &Metadata, description: &Description) {
     );
     for (number, partition) in topic.partitions.iter().enumerate() {
         let offsets = offsets.get(number).and_then(Option::as_ref);
-        let shown = |of: fn(&PartitionOffsets) -> u64| {
-            offsets.map_or("?".to_owned(), |offsets| of(offsets).to_string())
+        let offset_cell = |select: fn(&PartitionOffsets) -> u64| {
+            offsets.map_or("?".to_owned(), |offsets| select(offsets).to_string())
         };
         println!(
             "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
@@ -136,9 +136,9 @@ fn print_description(metadata: &Metadata, description: &Description) {
             ids(&partition.replicas),
             ids(&partition.in_sync),
             partition.leader_epoch,
-            shown(|offsets| offsets.start.value()),
-            shown(|offsets| offsets.high_watermark.value()),
-            shown(|offsets| offsets.lag.values().max().copied().unwrap_or_default()),
+            offset_cell(|offsets| offsets.start.value()),
+            offset_cell(|offsets| offsets.high_watermark.value()),
+            offset_cell(|offsets| offsets.lag.values().max().copied().unwrap_or_default()),
             partition.why,
             exceptions(partition)
         );
@@ -148,8 +148,8 @@ fn print_description(metadata: &Metadata, description: &Description) {
 /// Describes the exceptional state of a partition, if there is any.
 fn exceptions(partition: &Partition) -> String {
     let mut exceptions = String::new();
-    if let Some(moves) = &partition.reassignment {
-        exceptions += &format!("; moves to {}", ids(&moves.target));
+    if let Some(reassignment) = &partition.reassignment {
+        exceptions += &format!("; moves to {}", ids(&reassignment.target));
     }
     if !partition.eligible.is_empty() {
         exceptions += &format!("; eligible: {}", ids(&partition.eligible));

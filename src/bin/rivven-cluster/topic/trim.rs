@@ -14,26 +14,30 @@ use crate::records::stall::{NeededPartitions, with_notice};
 /// The search for the end of damage steps by the number of damaged records so far, divided by this.
 const STEP_DIVISOR: u64 = 16;
 
-pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {
+pub async fn trim(access: &Access, name: &str, partition: u32, trim_offset: u64) -> Result<(), Failure> {
     let (client, manager) = access.partitions().await?;
-    let count = manager.partitions(name)?;
-    if partition >= count {
-        return Err(Failure(format!("topic {name} has no partition {partition}, only 0 to {}", count - 1)));
+    let partition_count = manager.partitions(name)?;
+    if partition >= partition_count {
+        return Err(Failure(format!(
+            "topic {name} has no partition {partition}, only 0 to {}",
+            partition_count - 1
+        )));
     }
     let manager = Arc::new(manager);
-    let needed = NeededPartitions { partitions: &manager, topic: name, only: Some(partition) };
+    let needed_partitions =
+        NeededPartitions { partitions: &manager, topic: name, only_partition: Some(partition) };
     let mut consumer = Consumer::new(manager.clone(), name, partition, StartAt::Earliest);
-    let deletion = consumer.delete_before(Offset::new(before));
-    let start = match with_notice(deletion, || needed.awaited_by_write()).await {
+    let deletion = consumer.delete_before(Offset::new(trim_offset));
+    let new_start = match with_notice(deletion, || needed_partitions.awaited_by_write()).await {
         Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(_))) => {
-            let next = after_damage(&mut consumer, before).await?;
-            let caution = if next.saturating_sub(before) > STEP_DIVISOR {
+            let intact_offset = first_offset_after_damage(&mut consumer, trim_offset).await?;
+            let caution = if intact_offset.saturating_sub(trim_offset) > STEP_DIVISOR {
                 "; a few intact batches may lie before it, and the leader's log names the end of each damaged one"
             } else {
                 ""
             };
             return Err(Failure(format!(
-                "offset {before} is in a damaged batch, and nothing was deleted: use `--before {next}` to delete all records before the intact ones at that offset{caution}"
+                "offset {trim_offset} is in a damaged batch, and nothing was deleted: use `--before {intact_offset}` to delete all records before the intact ones at that offset{caution}"
             )));
         }
         Err(ConsumeFailure::TooLate(reason)) => {
@@ -41,28 +45,28 @@ pub async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> R
                 "the deletion is not committed, and may or may not take effect: repeat it; last reason: {reason}"
             )));
         }
-        deleted => deleted?,
+        result => result?,
     };
-    println!("partition {partition} of topic {name} starts at offset {start}");
+    println!("partition {partition} of topic {name} starts at offset {new_start}");
     client.close();
     Ok(())
 }
 
-/// Returns the first offset of an intact batch after the `damaged` one, or the end of the log.
-async fn after_damage(consumer: &mut Consumer, damaged: u64) -> Result<u64, Failure> {
+/// Returns the first offset of an intact batch after the `damaged_offset` one, or the end of the log.
+async fn first_offset_after_damage(consumer: &mut Consumer, damaged_offset: u64) -> Result<u64, Failure> {
     let end = consumer.offsets().await?.high_watermark.value();
     // `low` is always in a damaged batch, and `high` is in an intact one or at the end.
-    let mut low = damaged;
+    let mut low = damaged_offset;
     let mut high = end;
     while low + 1 < high {
         // Small steps pass only a few intact records between two damaged ranges.
-        let step = 1 + (low - damaged) / STEP_DIVISOR;
-        let next = (low + step).min(low.midpoint(high));
-        consumer.seek(StartAt::Offset(Offset::new(next)));
+        let step = 1 + (low - damaged_offset) / STEP_DIVISOR;
+        let probe_offset = (low + step).min(low.midpoint(high));
+        consumer.seek(StartAt::Offset(Offset::new(probe_offset)));
         match consumer.next_batches(Duration::ZERO).await {
-            Err(ConsumeFailure::Damaged { .. }) => low = next,
+            Err(ConsumeFailure::Damaged { .. }) => low = probe_offset,
             Err(failure) => return Err(failure.into()),
-            Ok(_) => high = next,
+            Ok(_) => high = probe_offset,
         }
     }
     Ok(high)

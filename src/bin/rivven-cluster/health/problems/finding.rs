@@ -28,13 +28,23 @@ impl Finding {
     pub(super) fn problem(
         kind: &'static str,
         message: impl Into<String>,
-        next: impl Into<String>,
+        next_step: impl Into<String>,
     ) -> Finding {
-        Finding { kind, severity: Severity::Problem, node: None, message: message.into(), next: next.into() }
+        Finding {
+            kind,
+            severity: Severity::Problem,
+            node: None,
+            message: message.into(),
+            next: next_step.into(),
+        }
     }
 
-    pub(super) fn note(kind: &'static str, message: impl Into<String>, next: impl Into<String>) -> Finding {
-        Finding { severity: Severity::Note, ..Finding::problem(kind, message, next) }
+    pub(super) fn note(
+        kind: &'static str,
+        message: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Finding {
+        Finding { severity: Severity::Note, ..Finding::problem(kind, message, next_step) }
     }
 
     /// Returns whether another problem is usually the cause of this one.
@@ -42,7 +52,7 @@ impl Finding {
         matches!(self.kind, "follower_behind" | "not_ready") || self.kind.starts_with("partitions_")
     }
 
-    pub(super) fn about(self, node: NodeId) -> Finding {
+    pub(super) fn for_node(self, node: NodeId) -> Finding {
         Finding { node: Some(node), ..self }
     }
 }

@@ -7,7 +7,7 @@ use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::finding::Finding;
-use super::phrases::{nodes, renewal, stuck_replacement};
+use super::phrases::{nodes, renewal_advice, stuck_replacement_advice};
 use crate::health::survey::Survey;
 use crate::plural::counted;
 
@@ -17,24 +17,26 @@ const APPLY_LAG_MAX: Duration = Duration::from_secs(5);
 pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, findings: &mut Vec<Finding>) {
     let node = member.node;
     let Some(status) = &member.status else {
-        return findings.push(explain_silence(health, member, survey).about(node));
+        return findings.push(explain_silence(health, member, survey).for_node(node));
     };
-    let mut own = Vec::new();
+    let mut member_findings = Vec::new();
     if let Some(refusal) = &status.refusal {
-        let next = format!("follow that message; `status --node {node}` shows its peers");
-        own.push(Finding::problem("refused", format!("node {node}: {refusal}"), next));
+        let next_step = format!("follow that message; `status --node {node}` shows its peers");
+        member_findings.push(Finding::problem("refused", format!("node {node}: {refusal}"), next_step));
     }
     if let Some(difference) = member.machine.as_ref().and_then(|machine| machine.difference.as_ref()) {
-        let next =
+        let next_step =
             "stop any rollout; restart the wrong node with its previous binary, or replace it with `join`";
-        own.push(Finding::problem("diverged", format!("node {node}: {difference}"), next));
+        member_findings.push(Finding::problem("diverged", format!("node {node}: {difference}"), next_step));
     }
-    if let Some(report) = &member.health {
-        alarms(node, report, &mut own);
+    if let Some(node_health) = &member.health {
+        alarms(node, node_health, &mut member_findings);
     }
-    own.extend(member.problems.iter().filter_map(|problem| reported(node, problem)));
-    own.extend(not_ready(health, member, &own));
-    findings.extend(own.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }));
+    member_findings.extend(member.problems.iter().filter_map(|problem| finding_of_problem(node, problem)));
+    member_findings.extend(not_ready(health, member, &member_findings));
+    findings.extend(
+        member_findings.into_iter().map(|finding| Finding { node: finding.node.or(Some(node)), ..finding }),
+    );
 }
 
 /// Explains a member that does not answer. The reason of a failed handshake arrives only as text.
@@ -43,14 +45,16 @@ fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Surve
     let address = member.address.as_ref().map_or("an unknown address", PeerName::as_str);
     let reason = member.not_ready.as_deref().unwrap_or_default();
     let reason =
-        reason.strip_prefix("it does not answer (").and_then(|it| it.strip_suffix(')')).unwrap_or(reason);
+        reason.strip_prefix("it does not answer (").and_then(|rest| rest.strip_suffix(')')).unwrap_or(reason);
     if reason.contains("its certificate has expired") {
         let message = format!(
             "node {node} runs, but its certificate has expired, or is not valid yet by the clock of this host"
         );
-        return Finding::problem("certificate_expired", message, renewal(node));
+        return Finding::problem("certificate_expired", message, renewal_advice(node));
     }
-    if reason.contains("our certificate has expired") && survey.own_expiry.is_none_or(|at| at > survey.now) {
+    if reason.contains("our certificate has expired")
+        && survey.certificate_expires_at.is_none_or(|expires_at| expires_at > survey.now)
+    {
         let message = format!("node {node} takes a valid certificate for expired, so its clock is wrong");
         return Finding::problem(
             "clock_skew",
@@ -59,69 +63,79 @@ fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Surve
         );
     }
     if reason.contains("certificate") {
-        let next = "`check` with that node's --config; all nodes need certificates from the same CA";
-        return Finding::problem("certificate_rejected", format!("node {node} runs, but {reason}"), next);
+        let next_step = "`check` with that node's --config; all nodes need certificates from the same CA";
+        return Finding::problem(
+            "certificate_rejected",
+            format!("node {node} runs, but {reason}"),
+            next_step,
+        );
     }
     let is_timeout = reason.ends_with("does not answer") || reason.ends_with("no answer in time");
     let detail = if is_timeout { String::new() } else { format!(" ({reason})") };
     let mut message = format!("node {node} does not answer at {address}{detail}");
     if let Some(join) = health.pending_joins.iter().find(|join| join.replaces.contains(&node)) {
-        let wait = || format!("wait until node {} has replaced it", join.node);
-        return Finding::problem("node_down", message, stuck_replacement(health, node).unwrap_or_else(wait));
+        let wait_advice = || format!("wait until node {} has replaced it", join.node);
+        return Finding::problem(
+            "node_down",
+            message,
+            stuck_replacement_advice(health, node).unwrap_or_else(wait_advice),
+        );
     }
-    let reaches = |other: &&MemberHealth| {
-        let mut peers = other.status.iter().flat_map(|status| &status.peers);
+    let is_connected_to_node = |other_member: &&MemberHealth| {
+        let mut peers = other_member.status.iter().flat_map(|status| &status.peers);
         peers.any(|peer| peer.state == LinkState::Up { node })
     };
-    let connected: Vec<NodeId> = health.members.iter().filter(reaches).map(|other| other.node).collect();
-    let next = if !connected.is_empty() {
-        message += &format!(", although it has just been connected to {}", nodes(connected));
+    let connected_nodes: Vec<NodeId> =
+        health.members.iter().filter(is_connected_to_node).map(|other_member| other_member.node).collect();
+    let next_step = if !connected_nodes.is_empty() {
+        message += &format!(", although it has just been connected to {}", nodes(connected_nodes));
         "repeat `health`; if this stays, check the network and the firewall from here to that address"
     } else if health.leader.is_some() {
         "read its log, and start it with `run`; if it runs, check its network; if its disk is lost, `token create`, and `join` there"
     } else {
         "read its log, and start it with `run`; if it runs, check its network"
     };
-    Finding::problem("node_down", message, next)
+    Finding::problem("node_down", message, next_step)
 }
 
 /// Names the conditions of [`Health::alarms`], and the like.
-fn alarms(node: NodeId, report: &Health, findings: &mut Vec<Finding>) {
-    if let Some(vitals) = &report.vitals
+fn alarms(node: NodeId, node_health: &Health, findings: &mut Vec<Finding>) {
+    if let Some(vitals) = &node_health.vitals
         && vitals.is_disk_full
     {
-        let free = vitals
+        let free_space_text = vitals
             .disk_free_bytes
             .map(|bytes| format!(" ({} MiB are left)", bytes >> 20))
             .unwrap_or_default();
-        let message =
-            format!("the disk of node {node} is down to its reserve{free}, so it accepts only deletions");
-        let next = "free at least 80 MiB there, or delete data from the whole cluster, as with `topic trim`; it needs no restart";
-        findings.push(Finding::problem("disk_full", message, next));
+        let message = format!(
+            "the disk of node {node} is down to its reserve{free_space_text}, so it accepts only deletions"
+        );
+        let next_step = "free at least 80 MiB there, or delete data from the whole cluster, as with `topic trim`; it needs no restart";
+        findings.push(Finding::problem("disk_full", message, next_step));
     }
-    if report.integrity.damaged_batches > 0 {
-        let batches = counted(report.integrity.damaged_batches, "damaged batch");
+    if node_health.integrity.damaged_batches > 0 {
+        let batches = counted(node_health.integrity.damaged_batches, "damaged batch");
         let message = format!("node {node} has {batches} of records that no replica has supplied yet");
-        let next = "check its disk, and start the other replicas; if none has them, its log names the offsets for `topic trim`";
-        findings.push(Finding::problem("damaged_records", message, next));
+        let next_step = "check its disk, and start the other replicas; if none has them, its log names the offsets for `topic trim`";
+        findings.push(Finding::problem("damaged_records", message, next_step));
     }
-    if let Some(index) = report.unreadable_state {
+    if let Some(index) = node_health.unreadable_state {
         let message =
             format!("node {node} cannot decode its own state at index {index}, so its log is not compacted");
-        let next = "read the reason in its log, and fix the encoding of the state machine";
-        findings.push(Finding::problem("state_unreadable", message, next));
+        let next_step = "read the reason in its log, and fix the encoding of the state machine";
+        findings.push(Finding::problem("state_unreadable", message, next_step));
     }
-    if report.is_state_near_limit {
-        let bytes = report.state_bytes;
+    if node_health.is_state_near_limit {
+        let bytes = node_health.state_bytes;
         let message =
             format!("the state of node {node} has {bytes} bytes, which is close to the limit for a snapshot");
-        let next = "raise `limits.snapshot_state_bytes_max` and restart each node, or delete data";
-        findings.push(Finding::problem("state_near_limit", message, next));
+        let next_step = "raise `limits.snapshot_state_bytes_max` and restart each node, or delete data";
+        findings.push(Finding::problem("state_near_limit", message, next_step));
     }
-    if report.apply_lag > APPLY_LAG_MAX {
+    if node_health.apply_lag > APPLY_LAG_MAX {
         let message = format!(
             "a command has waited {} s for the state machine of node {node}",
-            report.apply_lag.as_secs()
+            node_health.apply_lag.as_secs()
         );
         findings.push(Finding::note(
             "state_machine_slow",
@@ -133,10 +147,10 @@ fn alarms(node: NodeId, report: &Health, findings: &mut Vec<Finding>) {
 
 /// Names a problem that a node has diagnosed. Those of the network and the membership are merged elsewhere.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other problem has its advice in its message")]
-fn reported(node: NodeId, problem: &Problem) -> Option<Finding> {
+fn finding_of_problem(node: NodeId, problem: &Problem) -> Option<Finding> {
     let text = problem.to_string();
     let (cause, advice) = text.split_once("; ").unwrap_or((&text, "read its log"));
-    let next = match problem {
+    let next_step = match problem {
         Problem::Unreachable { .. }
         | Problem::Unanswered { .. }
         | Problem::GossipBlocked { .. }
@@ -151,21 +165,21 @@ fn reported(node: NodeId, problem: &Problem) -> Option<Finding> {
         }
         _ => format!("{advice}; see `status --node {node}`"),
     };
-    let finding = Finding::problem(problem.kind(), format!("node {node} reports that {cause}"), next);
-    Some(finding.about(problem.peer().unwrap_or(node)))
+    let finding = Finding::problem(problem.kind(), format!("node {node} reports that {cause}"), next_step);
+    Some(finding.for_node(problem.peer().unwrap_or(node)))
 }
 
 /// Says why a member is not ready, unless another problem does.
-fn not_ready(health: &ClusterHealth, member: &MemberHealth, own: &[Finding]) -> Option<Finding> {
+fn not_ready(health: &ClusterHealth, member: &MemberHealth, member_findings: &[Finding]) -> Option<Finding> {
     let node = member.node;
     let text = member.not_ready.as_deref()?;
-    let has = |kind: &str| own.iter().any(|finding| finding.kind == kind);
+    let has_finding = |kind: &str| member_findings.iter().any(|finding| finding.kind == kind);
     let (cause, advice) = text.split_once("; ").unwrap_or((text, "wait"));
-    let next = match member.health.as_ref().and_then(|report| report.ready.as_ref().err()) {
+    let next_step = match member.health.as_ref().and_then(|node_health| node_health.ready.as_ref().err()) {
         Some(NotReady::NoLeader | NotReady::Unconfirmed) if health.leader.is_none() => return None,
-        Some(NotReady::DiskHung) if has("disk_hung") => return None,
-        Some(NotReady::DiskFull) if has("disk_full") => return None,
-        Some(NotReady::Diverged) if has("diverged") => return None,
+        Some(NotReady::DiskHung) if has_finding("disk_hung") => return None,
+        Some(NotReady::DiskFull) if has_finding("disk_full") => return None,
+        Some(NotReady::Diverged) if has_finding("diverged") => return None,
         Some(NotReady::NoLeader | NotReady::Unconfirmed) => {
             format!("`status --node {node}`, which shows its connections")
         }
@@ -178,5 +192,5 @@ fn not_ready(health: &ClusterHealth, member: &MemberHealth, own: &[Finding]) -> 
         }
         Some(_) | None => format!("{advice}; see `status --node {node}`"),
     };
-    Some(Finding::problem("not_ready", format!("node {node} is not ready: {cause}"), next))
+    Some(Finding::problem("not_ready", format!("node {node} is not ready: {cause}"), next_step))
 }

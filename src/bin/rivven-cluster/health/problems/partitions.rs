@@ -11,47 +11,53 @@ use super::phrases::nodes;
 use crate::plural::{counted, counted_are};
 
 /// Maximum number of partitions that a problem names.
-const NAMED_MAX: usize = 4;
+const LISTED_PARTITIONS_MAX: usize = 4;
 
 /// Partitions with the same symptom.
 #[derive(Default)]
-struct Group<'a> {
+struct SymptomGroup<'a> {
     count: usize,
-    /// The topic and the number of the first [`NAMED_MAX`] partitions.
-    named: Vec<(&'a str, usize)>,
+    /// The topic and the number of the first [`LISTED_PARTITIONS_MAX`] partitions.
+    listed_partitions: Vec<(&'a str, usize)>,
     /// The nodes that they wait for.
     nodes: BTreeSet<NodeId>,
 }
 
 #[derive(Default)]
-struct Groups<'a> {
-    leaderless: Group<'a>,
-    rejecting: Group<'a>,
-    out_of_sync: Group<'a>,
-    moving: Group<'a>,
-    lacking_replicas: Group<'a>,
+struct SymptomGroups<'a> {
+    leaderless: SymptomGroup<'a>,
+    rejecting_writes: SymptomGroup<'a>,
+    out_of_sync: SymptomGroup<'a>,
+    moving: SymptomGroup<'a>,
+    lacking_replicas: SymptomGroup<'a>,
 }
 
 pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let Some(metadata) = &health.metadata else { return };
-    let mut groups = Groups::default();
+    let mut groups = SymptomGroups::default();
     for (_, topic) in metadata.topics() {
-        for (number, partition) in topic.partitions.iter().enumerate() {
-            groups.add(&topic.spec, number, partition);
+        for (partition_number, partition) in topic.partitions.iter().enumerate() {
+            groups.add(&topic.spec, partition_number, partition);
         }
     }
-    let Groups { leaderless, rejecting, out_of_sync, moving, lacking_replicas } = groups;
+    let SymptomGroups { leaderless, rejecting_writes, out_of_sync, moving, lacking_replicas } = groups;
     findings.extend(without_leader(health, metadata, &leaderless));
-    if let Some(topic) = rejecting.topic() {
-        let message =
-            format!("{} cannot be written, with fewer replicas in sync than `min_in_sync`", rejecting.list());
-        let next = format!("bring back {}; see `topic describe {topic}`", rejecting.awaited());
-        findings.push(Finding::problem("partitions_reject_writes", message, next));
+    if let Some(topic) = rejecting_writes.topic() {
+        let message = format!(
+            "{} cannot be written, with fewer replicas in sync than `min_in_sync`",
+            rejecting_writes.describe_partitions()
+        );
+        let next_step =
+            format!("bring back {}; see `topic describe {topic}`", rejecting_writes.describe_awaited());
+        findings.push(Finding::problem("partitions_reject_writes", message, next_step));
     }
     if let Some(topic) = out_of_sync.topic() {
-        let message =
-            format!("replicas on {} are out of sync for {}", out_of_sync.awaited(), out_of_sync.list());
-        let next = if out_of_sync.can_return(health) {
+        let message = format!(
+            "replicas on {} are out of sync for {}",
+            out_of_sync.describe_awaited(),
+            out_of_sync.describe_partitions()
+        );
+        let next_step = if out_of_sync.can_awaited_node_return(health) {
             format!(
                 "repair the problems above, and the replicas catch up by themselves; see `topic describe {topic}`"
             )
@@ -60,7 +66,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
                 "`plan show`; if too few nodes remain, add one, or run `topic configure {topic} --replicas N`"
             )
         };
-        findings.push(Finding::problem("partitions_under_replicated", message, next));
+        findings.push(Finding::problem("partitions_under_replicated", message, next_step));
     }
     if moving.count > 0 {
         let message = format!("{} being moved: {}", counted_are(moving.count, "partition"), moving.names());
@@ -71,11 +77,13 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
         });
     }
     if lacking_replicas.count > 0 {
-        let message =
-            format!("there are fewer replicas than the topic specifies for {}", lacking_replicas.list());
-        let next =
+        let message = format!(
+            "there are fewer replicas than the topic specifies for {}",
+            lacking_replicas.describe_partitions()
+        );
+        let next_step =
             "add a node with `token create` and `join`, or add space; `plan show` says what is missing";
-        findings.push(Finding::problem("partitions_lack_replicas", message, next));
+        findings.push(Finding::problem("partitions_lack_replicas", message, next_step));
     }
     if let Some(CrowdedPartition { topic, partition, rack, replicas, .. }) = health.crowded.first() {
         let mut message =
@@ -91,9 +99,17 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     }
 }
 
-fn without_leader(health: &ClusterHealth, metadata: &Metadata, leaderless: &Group<'_>) -> Option<Finding> {
+fn without_leader(
+    health: &ClusterHealth,
+    metadata: &Metadata,
+    leaderless: &SymptomGroup<'_>,
+) -> Option<Finding> {
     let topic = leaderless.topic()?;
-    let message = format!("{} cannot be read or written without {}", leaderless.list(), leaderless.awaited());
+    let message = format!(
+        "{} cannot be read or written without {}",
+        leaderless.describe_partitions(),
+        leaderless.describe_awaited()
+    );
     let last_resort = if metadata.topic_named(topic).is_some_and(|(_, topic)| topic.spec.replicas > 1) {
         format!("`topic elect {topic} --unsafe`, which loses records")
     } else {
@@ -101,29 +117,29 @@ fn without_leader(health: &ClusterHealth, metadata: &Metadata, leaderless: &Grou
             "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
         )
     };
-    let next = if leaderless.can_return(health) {
-        format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.awaited())
+    let next_step = if leaderless.can_awaited_node_return(health) {
+        format!("bring back {}. Only if that is lost for good, {last_resort}", leaderless.describe_awaited())
     } else {
         format!("a removed node cannot return, so {last_resort}")
     };
-    Some(Finding::problem("partitions_leaderless", message, next))
+    Some(Finding::problem("partitions_leaderless", message, next_step))
 }
 
-impl<'a> Groups<'a> {
-    fn add(&mut self, topic: &'a TopicSpec, number: usize, partition: &Partition) {
-        let mut absent: Vec<NodeId> = partition.replicas.clone();
-        absent.retain(|node| !partition.in_sync.contains(node));
+impl<'a> SymptomGroups<'a> {
+    fn add(&mut self, topic: &'a TopicSpec, partition_number: usize, partition: &Partition) {
+        let mut awaited_nodes: Vec<NodeId> = partition.replicas.clone();
+        awaited_nodes.retain(|node| !partition.in_sync.contains(node));
         let is_being_added = |node: &NodeId| partition.adding().any(|added| added == *node);
         let group = if partition.leader.is_none() {
-            let complete: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
-            if !complete.is_empty() {
-                absent = complete;
+            let complete_replicas: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
+            if !complete_replicas.is_empty() {
+                awaited_nodes = complete_replicas;
             }
             &mut self.leaderless
         } else if partition.in_sync.len() < partition.min_in_sync(topic.min_in_sync) {
-            &mut self.rejecting
-        } else if !absent.iter().all(is_being_added) {
-            absent.retain(|node| !is_being_added(node));
+            &mut self.rejecting_writes
+        } else if !awaited_nodes.iter().all(is_being_added) {
+            awaited_nodes.retain(|node| !is_being_added(node));
             &mut self.out_of_sync
         } else if partition.reassignment.is_some() {
             &mut self.moving
@@ -133,36 +149,39 @@ impl<'a> Groups<'a> {
             return;
         };
         group.count += 1;
-        group.nodes.extend(absent);
-        if group.named.len() < NAMED_MAX {
-            group.named.push((&topic.name, number));
+        group.nodes.extend(awaited_nodes);
+        if group.listed_partitions.len() < LISTED_PARTITIONS_MAX {
+            group.listed_partitions.push((&topic.name, partition_number));
         }
     }
 }
 
-impl Group<'_> {
+impl SymptomGroup<'_> {
     /// Returns the topic of the first partition, unless the group is empty.
     fn topic(&self) -> Option<&str> {
-        self.named.first().map(|(topic, _)| *topic)
+        self.listed_partitions.first().map(|(topic, _)| *topic)
     }
 
     /// Returns whether any of the nodes that they wait for has not been removed.
-    fn can_return(&self, health: &ClusterHealth) -> bool {
+    fn can_awaited_node_return(&self, health: &ClusterHealth) -> bool {
         let members = health.members.iter().map(|member| &member.node);
         members.chain(&health.suspended).any(|node| self.nodes.contains(node))
     }
 
     fn names(&self) -> String {
-        let named: Vec<String> =
-            self.named.iter().map(|(topic, number)| format!("{topic}/{number}")).collect();
-        named.join(", ") + if self.count > named.len() { ", …" } else { "" }
+        let listed_partitions: Vec<String> = self
+            .listed_partitions
+            .iter()
+            .map(|(topic, partition_number)| format!("{topic}/{partition_number}"))
+            .collect();
+        listed_partitions.join(", ") + if self.count > listed_partitions.len() { ", …" } else { "" }
     }
 
-    fn list(&self) -> String {
+    fn describe_partitions(&self) -> String {
         format!("{} ({})", counted(self.count, "partition"), self.names())
     }
 
-    fn awaited(&self) -> String {
+    fn describe_awaited(&self) -> String {
         if self.nodes.is_empty() { "more replicas".to_owned() } else { nodes(self.nodes.iter().copied()) }
     }
 }

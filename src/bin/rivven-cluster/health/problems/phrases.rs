@@ -10,16 +10,16 @@ pub(super) fn nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
 }
 
 /// Returns the next step if a member that is being replaced has the only complete copy of a partition, so that it stays.
-pub(super) fn stuck_replacement(health: &ClusterHealth, former: NodeId) -> Option<String> {
+pub(super) fn stuck_replacement_advice(health: &ClusterHealth, replaced_node: NodeId) -> Option<String> {
     let is_member = |node| health.members.iter().any(|member| member.node == node);
-    let (topic, number) = health.metadata.as_ref()?.partitions_lost_with(former, is_member).next()?;
+    let (topic, number) = health.metadata.as_ref()?.partitions_lost_with(replaced_node, is_member).next()?;
     Some(format!(
-        "node {former} has the only complete copy of {topic}/{number}: start it on its old disk, or give that up with `member remove {former}`"
+        "node {replaced_node} has the only complete copy of {topic}/{number}: start it on its old disk, or give that up with `member remove {replaced_node}`"
     ))
 }
 
 /// Returns the command that gives a node a new certificate.
-pub(super) fn renewal(node: NodeId) -> String {
+pub(super) fn renewal_advice(node: NodeId) -> String {
     format!(
         "on its host, `access issue node-{node} --ttl 1y --authority DIR`, where DIR has the CA key; it needs no restart"
     )

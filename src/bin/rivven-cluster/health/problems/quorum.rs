@@ -8,45 +8,48 @@ use rivven_cluster::node::{JoinStage, LinkState, Part, PendingJoin, RaftStatus, 
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::finding::Finding;
-use super::phrases::{nodes, stuck_replacement};
+use super::phrases::{nodes, stuck_replacement_advice};
 use crate::health::survey::Outage;
 use crate::plural::counted;
 
 /// Explains why no node lists the members.
 pub fn examine_outage(outage: &Outage, findings: &mut Vec<Finding>) {
-    let mut silent = Vec::new();
+    let mut silence_reasons = Vec::new();
     for (address, status) in &outage.addresses {
         match status {
             Ok(status) => findings.push(outside_cluster(status)),
             Err(reason) if reason.ends_with("does not answer") => {
-                silent.push(format!("{address} does not answer"))
+                silence_reasons.push(format!("{address} does not answer"))
             }
-            Err(reason) if reason.contains(address.as_str()) => silent.push(reason.clone()),
-            Err(reason) => silent.push(format!("{address}: {reason}")),
+            Err(reason) if reason.contains(address.as_str()) => silence_reasons.push(reason.clone()),
+            Err(reason) => silence_reasons.push(format!("{address}: {reason}")),
         }
     }
-    if !silent.is_empty() {
-        let next =
+    if !silence_reasons.is_empty() {
+        let next_step =
             "`run` on each of these hosts; if the nodes run, check these addresses, and that UDP passes";
-        findings.push(Finding::problem("no_answer", silent.join("; "), next));
+        findings.push(Finding::problem("no_answer", silence_reasons.join("; "), next_step));
     }
 }
 
 fn outside_cluster(status: &Status) -> Finding {
     let node = status.node;
-    let down = status.peers.iter().filter_map(|peer| match &peer.state {
+    let unreachable_peers = status.peers.iter().filter_map(|peer| match &peer.state {
         LinkState::Down { reason } => Some(format!("{} ({reason})", peer.name)),
         LinkState::Up { .. } => None,
     });
-    let down: Vec<String> = down.collect();
-    let why = match (&status.halted, &status.refusal) {
+    let unreachable_peers: Vec<String> = unreachable_peers.collect();
+    let explanation = match (&status.halted, &status.refusal) {
         (Some(halt), _) => format!("has halted: {halt}"),
         (None, Some(refusal)) => format!("cannot form or join its cluster: {refusal}"),
-        (None, None) if down.is_empty() => "belongs to no cluster yet".to_owned(),
-        (None, None) => format!("belongs to no cluster yet, and waits for its peers {}", down.join(", ")),
+        (None, None) if unreachable_peers.is_empty() => "belongs to no cluster yet".to_owned(),
+        (None, None) => {
+            format!("belongs to no cluster yet, and waits for its peers {}", unreachable_peers.join(", "))
+        }
     };
-    let next = format!("start all peers of a new cluster; `status --node {}` shows them", status.address);
-    Finding::problem("no_cluster", format!("node {node} runs, but {why}"), next).about(node)
+    let next_step =
+        format!("start all peers of a new cluster; `status --node {}` shows them", status.address);
+    Finding::problem("no_cluster", format!("node {node} runs, but {explanation}"), next_step).for_node(node)
 }
 
 /// Explains why no leader has answered.
@@ -55,45 +58,51 @@ pub fn without_leader(health: &ClusterHealth) -> Option<Finding> {
         return None;
     }
     let voters = || health.members.iter().filter(|member| member.part == Part::Voter);
-    let needed = voters().count() / 2 + 1;
-    let running: Vec<&MemberHealth> = voters().filter(|member| raft_of(member).is_some()).collect();
-    let missing = voters().filter(|member| raft_of(member).is_none()).map(|member| member.node);
+    let quorum_size = voters().count() / 2 + 1;
+    let running_voters: Vec<&MemberHealth> =
+        voters().filter(|member| raft_status_of(member).is_some()).collect();
+    let missing_voters = voters().filter(|member| raft_status_of(member).is_none()).map(|member| member.node);
     // A follower is ready only while a leader with a quorum answers it.
-    let mut ready = health.members.iter().filter(|member| member.not_ready.is_none());
-    let followed = ready.find_map(|member| raft_of(member)?.leader);
-    if let Some(leader) = followed
-        && missing.clone().any(|node| node == leader)
+    let mut ready_members = health.members.iter().filter(|member| member.not_ready.is_none());
+    let followed_leader = ready_members.find_map(|member| raft_status_of(member)?.leader);
+    if let Some(leader) = followed_leader
+        && missing_voters.clone().any(|node| node == leader)
     {
         let message = format!("the members follow node {leader}, which does not answer this host");
-        let next =
+        let next_step =
             format!("repeat `health`; if node {leader} still leads, check the network from here to it");
-        return Some(Finding::problem("no_leader", message, next));
+        return Some(Finding::problem("no_leader", message, next_step));
     }
-    let count = format!("{} of {} running", running.len(), counted(voters().count(), "voter"));
-    if running.len() >= needed {
-        let message =
-            format!("no node is elected or can commit, with {count}, so nothing can be read or written");
-        let next = "repair the problems below; if there are none, repeat `health` after 10 s";
-        return Some(Finding::problem("no_leader", message, next));
+    let running_summary =
+        format!("{} of {} running", running_voters.len(), counted(voters().count(), "voter"));
+    if running_voters.len() >= quorum_size {
+        let message = format!(
+            "no node is elected or can commit, with {running_summary}, so nothing can be read or written"
+        );
+        let next_step = "repair the problems below; if there are none, repeat `health` after 10 s";
+        return Some(Finding::problem("no_leader", message, next_step));
     }
-    let message = format!("a quorum needs {needed}, with only {count}, so nothing can be read or written");
-    let best = running.iter().max_by_key(|member| raft_of(member).map(|raft| raft.indexes.last));
-    let last_resort = match best {
-        Some(best) => format!(
+    let message = format!(
+        "a quorum needs {quorum_size}, with only {running_summary}, so nothing can be read or written"
+    );
+    let most_current_voter =
+        running_voters.iter().max_by_key(|member| raft_status_of(member).map(|raft| raft.indexes.last));
+    let last_resort = match most_current_voter {
+        Some(most_current_voter) => format!(
             "stop all nodes, and run `recover --unsafe` on the one with the best log, probably node {}",
-            best.node
+            most_current_voter.node
         ),
         None => "run `recover --unsafe` on a learner, or `restore`".to_owned(),
     };
-    let next = format!(
+    let next_step = format!(
         "bring back {} of {}, as below. Only if they are lost for good, {last_resort}; that can lose writes",
-        needed - running.len(),
-        nodes(missing)
+        quorum_size - running_voters.len(),
+        nodes(missing_voters)
     );
-    Some(Finding::problem("no_quorum", message, next))
+    Some(Finding::problem("no_quorum", message, next_step))
 }
 
-fn raft_of(member: &MemberHealth) -> Option<&RaftStatus> {
+fn raft_status_of(member: &MemberHealth) -> Option<&RaftStatus> {
     member.status.as_ref()?.raft.as_ref()
 }
 
@@ -101,11 +110,11 @@ fn raft_of(member: &MemberHealth) -> Option<&RaftStatus> {
 pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     for node in health.suspended.iter().copied() {
         let message = format!("node {node} is suspended because of a damaged disk, and has not returned");
-        let next =
+        let next_step =
             "`run` on its host, so that it is readmitted; if it is lost, `token create`, and `join` there";
-        findings.push(Finding::problem("suspended", message, next).about(node));
+        findings.push(Finding::problem("suspended", message, next_step).for_node(node));
     }
-    findings.extend(health.pending_joins.iter().map(|join| pending(health, join)));
+    findings.extend(health.pending_joins.iter().map(|join| pending_join_note(health, join)));
     let machines = health.members.iter().filter_map(|member| member.machine.as_ref());
     // A replacement takes the address of its predecessor.
     let is_replaced = |node: &NodeId| health.pending_joins.iter().any(|join| join.replaces.contains(node));
@@ -118,24 +127,26 @@ pub fn examine_membership(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     for conflict in conflicts.collect::<BTreeSet<_>>() {
         findings.push(Finding::note("address_conflict", conflict, "edit that node's file, and restart it"));
     }
-    let answering = health.members.iter().filter(|member| member.status.is_some());
+    let answering_members = health.members.iter().filter(|member| member.status.is_some());
     let releases: BTreeSet<_> =
-        answering.map(|member| member.vitals().map(|vitals| &vitals.release)).collect();
+        answering_members.map(|member| member.vitals().map(|vitals| &vitals.release)).collect();
     if releases.len() > 1 {
-        let next = "restart each remaining node with the new binary, after `health --can-stop ID --wait`";
-        findings.push(Finding::note("mixed_releases", "the nodes run different releases", next));
+        let next_step =
+            "restart each remaining node with the new binary, after `health --can-stop ID --wait`";
+        findings.push(Finding::note("mixed_releases", "the nodes run different releases", next_step));
     }
 }
 
-fn pending(health: &ClusterHealth, join: &PendingJoin) -> Finding {
+fn pending_join_note(health: &ClusterHealth, join: &PendingJoin) -> Finding {
     let node = join.node;
-    let stuck = join.replaces.iter().find_map(|former| stuck_replacement(health, *former));
-    let next = match join.stage {
-        JoinStage::Retirement if let Some(next) = stuck => next,
+    let stuck_advice =
+        join.replaces.iter().find_map(|replaced_node| stuck_replacement_advice(health, *replaced_node));
+    let next_step = match join.stage {
+        JoinStage::Retirement if let Some(next_step) = stuck_advice => next_step,
         JoinStage::Certificate => format!("`token sign --authority DIR`, or `member cancel {node}`"),
         JoinStage::Start => format!("`run` on its host, or `member cancel {node}`"),
         JoinStage::Replicas => "wait; `plan show` has the progress".to_owned(),
         JoinStage::Retirement | _ => "wait until the former member has been silent for 30 s".to_owned(),
     };
-    Finding::note("pending_join", join.to_string(), next).about(node)
+    Finding::note("pending_join", join.to_string(), next_step).for_node(node)
 }

@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a member at the end of its partitions checks the lag of the other members.
-const OTHERS_INTERVAL: Duration = Duration::from_millis(500);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn consume(
     options: &ConsumeOptions,
@@ -50,14 +50,15 @@ pub async fn consume(
         ..GroupSettings::default()
     };
     let printer = Printer::start(options.format(), options.count)?;
-    let lifetime = settings.lifetime;
+    let lease_lifetime = settings.lifetime;
     let mut group_options = GroupOptions::from(settings);
     group_options.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
     let consumer =
         GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, group_options).await?;
     let stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let wait_limit = (lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
+    let wait_limit =
+        (lease_lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
     let takeover_deadline = Instant::now() + wait_limit;
     let mut member = Member {
         options,
@@ -70,9 +71,9 @@ pub async fn consume(
         takeover_deadline,
         has_reported_wait: false,
     };
-    let printed = member.print_all().await;
-    let closed = member.consumer.close().await;
-    printed.and(closed.map_err(Failure::from))
+    let print_result = member.print_all().await;
+    let close_result = member.consumer.close().await;
+    print_result.and(close_result.map_err(Failure::from))
 }
 
 struct Member<'a> {
@@ -101,21 +102,21 @@ enum Event {
 impl Member<'_> {
     async fn print_all(&mut self) -> Result<(), Failure> {
         let follows = self.options.follow;
-        let mut progress_at = Instant::now();
+        let mut last_progress_at = Instant::now();
         loop {
-            let continues = match self.next_event(progress_at).await? {
+            let should_continue = match self.next_event(last_progress_at).await? {
                 Event::StopSignal => return Ok(()),
                 Event::Records(records) => {
-                    self.retries.succeeded();
-                    let continues = self.print(records).await?;
-                    progress_at = Instant::now();
-                    continues
+                    self.retries.record_success();
+                    let should_continue = self.print(records).await?;
+                    last_progress_at = Instant::now();
+                    should_continue
                 }
                 Event::EndOfPartitions => self.wait_for_takeover().await?,
                 Event::ReadFailed(failure)
                     if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) =>
                 {
-                    if self.retries.is_new(failure.denial()) {
+                    if self.retries.record_failure(failure.denial()) {
                         eprintln!("cannot read, retrying: {failure}");
                     }
                     true
@@ -134,14 +135,14 @@ impl Member<'_> {
                 }
                 Event::ReadFailed(failure) => return Err(failure.into()),
             };
-            if !continues {
+            if !should_continue {
                 return Ok(());
             }
         }
     }
 
     /// Waits for records, or without `--follow` for the end of the member's partitions.
-    async fn next_event(&mut self, progress_at: Instant) -> Result<Event, Failure> {
+    async fn next_event(&mut self, last_progress_at: Instant) -> Result<Event, Failure> {
         let follows = self.options.follow;
         let timeout = if follows { None } else { self.options.access.timeout };
         let deadline = Instant::now() + timeout.unwrap_or_default();
@@ -160,7 +161,7 @@ impl Member<'_> {
             tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => return Ok(Event::StopSignal),
-                () = sleep_until(progress_at + NOTICE_AFTER), if may_report_wait => {
+                () = sleep_until(last_progress_at + NOTICE_AFTER), if may_report_wait => {
                     may_report_wait = false;
                     self.report_missing_partitions();
                 }
@@ -179,7 +180,7 @@ impl Member<'_> {
     /// Says that the member waits for the group, unless it only waits for records.
     fn report_missing_partitions(&mut self) {
         let has_no_partition = self.consumer.partitions().is_empty();
-        if has_no_partition || (!self.options.follow && !self.owns_all()) {
+        if has_no_partition || (!self.options.follow && !self.owns_all_partitions()) {
             self.has_reported_wait = true;
             eprintln!(
                 "waiting for group {:?} to assign partitions; other members keep theirs until they hand them over or their leases expire",
@@ -188,7 +189,7 @@ impl Member<'_> {
         }
     }
 
-    fn owns_all(&self) -> bool {
+    fn owns_all_partitions(&self) -> bool {
         let owned_count = u32::try_from(self.consumer.partitions().len()).ok();
         let partition_count = self.partitions.partitions(&self.options.topic).ok();
         owned_count == partition_count
@@ -220,23 +221,23 @@ impl Member<'_> {
 
     /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether to read on.
     async fn wait_for_takeover(&mut self) -> Result<bool, Failure> {
-        let own = self.consumer.partitions();
-        if self.owns_all() {
+        let own_partitions = self.consumer.partitions();
+        if self.owns_all_partitions() {
             return Ok(false);
         }
         let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
-        let others = rows.iter().filter(|row| own.binary_search(&row.partition).is_err());
-        let lag: u64 = others.filter_map(|row| row.lag).sum();
-        if lag > 0 && Instant::now() < self.takeover_deadline {
+        let other_rows = rows.iter().filter(|row| own_partitions.binary_search(&row.partition).is_err());
+        let lag_of_others: u64 = other_rows.filter_map(|row| row.lag).sum();
+        if lag_of_others > 0 && Instant::now() < self.takeover_deadline {
             return Ok(tokio::select! {
                 _ = self.stop_signals.next() => false,
-                () = sleep(OTHERS_INTERVAL) => true,
+                () = sleep(LAG_POLL_INTERVAL) => true,
             });
         }
-        if lag > 0 {
-            eprintln!("{} left to other members of the group", counted_are(lag, "record"));
+        if lag_of_others > 0 {
+            eprintln!("{} left to other members of the group", counted_are(lag_of_others, "record"));
         }
         // This member may have been assigned more partitions meanwhile.
-        Ok(self.consumer.partitions() != own)
+        Ok(self.consumer.partitions() != own_partitions)
     }
 }

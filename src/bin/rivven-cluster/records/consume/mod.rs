@@ -42,7 +42,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 const QUEUED_BATCHES_MAX: usize = 64;
 
 /// Records that were read from one partition.
-struct Read {
+struct FetchedBatch {
     /// The position after the records.
     position: RecordPosition,
     records: Vec<Consumed>,
@@ -54,16 +54,20 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
     let retries = Retries::begin(&client, options.follow, &options.topic, options.group.as_deref()).await;
     let partitions = Arc::new(partitions);
-    let read = async {
+    let consumption = async {
         match &options.group {
             Some(group) => in_group::consume(options, group, partitions.clone(), retries).await,
             None => consume_alone(options, partitions.clone(), retries).await,
         }
     };
-    let needed = NeededPartitions { partitions: &partitions, topic: &options.topic, only: options.partition };
-    let ended = needed.while_reading(read).await;
+    let needed_partitions = NeededPartitions {
+        partitions: &partitions,
+        topic: &options.topic,
+        only_partition: options.partition,
+    };
+    let result = needed_partitions.with_read_notice(consumption).await;
     client.close();
-    ended
+    result
 }
 
 async fn consume_alone(
@@ -72,56 +76,73 @@ async fn consume_alone(
     retries: Retries,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let mut numbers = match options.partition {
-        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
+    let mut partition_numbers = match options.partition {
+        Some(partition_number) => {
+            partitions.partition_for(topic, RouteBy::Partition(partition_number))?..partition_number + 1
+        }
         None => 0..partitions.partitions(topic)?,
     };
-    let mut file = PositionFile::read(options.position.as_deref(), topic)?;
-    if file.is_empty() {
-        check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.start()).await?;
+    let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
+    if position_file.is_empty() {
+        check_start(&partitions, topic, &Vec::from_iter(partition_numbers.clone()), options.start()).await?;
     }
-    let start_of_added = options.on_deletion.start_of_unread();
+    let start_of_unread = options.on_deletion.start_of_unread();
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    let is_new_position_file = file.is_empty() && options.position.is_some();
-    if is_new_position_file && may_end_early && options.start() != Start::At(start_of_added) {
+    let is_new_position_file = position_file.is_empty() && options.position.is_some();
+    if is_new_position_file && may_end_early && options.start() != Start::At(start_of_unread) {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
-        for number in numbers.clone() {
-            file.record(find_start(&partitions, topic, number, options.start()).await?);
+        for partition_number in partition_numbers.clone() {
+            position_file.record(find_start(&partitions, topic, partition_number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
-    let memory = partitions.memory_share(numbers.end - numbers.start);
-    let read_partition = |number: u32, from: Option<Start>, file: &PositionFile| {
+    let memory = partitions.memory_share(partition_numbers.end - partition_numbers.start);
+    let read_partition = |partition_number: u32,
+                          requested_start: Option<Start>,
+                          position_file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
-            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
+            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number: partition_number })
         });
-        let (consumer, from) = match id.and_then(|id| file.position(id)) {
+        let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => (Consumer::new(partitions.clone(), topic, number, start_of_added), from),
+            None => {
+                (Consumer::new(partitions.clone(), topic, partition_number, start_of_unread), requested_start)
+            }
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
-        let reader = Reader { consumer, number, from, follows, on_difference, on_deletion, retries };
+        let reader = PartitionReader {
+            consumer,
+            number: partition_number,
+            requested_start,
+            follows,
+            on_difference,
+            on_deletion,
+            retries,
+        };
         reader.read(memory.clone(), sender.clone())
     };
     // A partition that the file does not know was added since. All its records are new.
-    let uses_requested_start = file.is_empty() || options.partition.is_some();
-    let from = uses_requested_start.then_some(options.start());
-    let mut readers: JoinSet<_> = numbers.clone().map(|number| read_partition(number, from, &file)).collect();
+    let uses_requested_start = position_file.is_empty() || options.partition.is_some();
+    let requested_start = uses_requested_start.then_some(options.start());
+    let mut readers: JoinSet<_> = partition_numbers
+        .clone()
+        .map(|partition_number| read_partition(partition_number, requested_start, &position_file))
+        .collect();
     let mut printer = Printer::start(options.format(), options.count)?;
-    let mut ticks = tokio::time::interval(STORE_INTERVAL);
-    let ended = loop {
+    let mut store_ticks = tokio::time::interval(STORE_INTERVAL);
+    let result = loop {
         tokio::select! {
             biased;
-            _ = ticks.tick() => {
-                file.write()?;
+            _ = store_ticks.tick() => {
+                position_file.write()?;
                 if options.follow && options.partition.is_none() {
                     // Starts readers for the partitions that were added since the last tick.
-                    let partition_count = partitions.partitions(topic).unwrap_or(numbers.end);
-                    numbers = numbers.end..partition_count.max(numbers.end);
-                    readers.extend(numbers.clone().map(|number| read_partition(number, None, &file)));
+                    let partition_count = partitions.partitions(topic).unwrap_or(partition_numbers.end);
+                    partition_numbers = partition_numbers.end..partition_count.max(partition_numbers.end);
+                    readers.extend(partition_numbers.clone().map(|partition_number| read_partition(partition_number, None, &position_file)));
                 }
             }
-            Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
+            Some(batch) = receiver.recv() => match print(&mut printer, &mut position_file, batch).await {
                 Ok(true) => {}
                 Ok(false) => break Ok(()),
                 Err(failure) => break Err(failure),
@@ -133,135 +154,139 @@ async fn consume_alone(
             }
         }
     };
-    file.write()?;
-    ended
+    position_file.write()?;
+    result
 }
 
 /// Prints records, and notes the position after those that were written. Returns whether more may follow.
-async fn print(printer: &mut Printer, file: &mut PositionFile, read: Read) -> Result<bool, Failure> {
-    let Read { position, records, _memory } = read;
+async fn print(
+    printer: &mut Printer,
+    position_file: &mut PositionFile,
+    batch: FetchedBatch,
+) -> Result<bool, Failure> {
+    let FetchedBatch { position, records, _memory } = batch;
     if records.is_empty() {
-        file.record(position);
+        position_file.record(position);
         return Ok(true);
     }
     printer.begin_batch(position.partition().number, records);
     loop {
         let printer_state = printer.wait_for_batch(STORE_INTERVAL).await;
-        file.record(position.before(printer.printed_end_offset()));
+        position_file.record(position.before(printer.printed_end_offset()));
         match printer_state? {
-            PrinterState::Printing => file.write()?,
+            PrinterState::Printing => position_file.write()?,
             PrinterState::Ready => return Ok(true),
             PrinterState::Finished => return Ok(false),
         }
     }
 }
 
-/// Returns the position at `from`, or at the end of a partition that is shorter.
+/// Returns the position at `requested_start`, or at the end of a partition that is shorter.
 async fn find_start(
     partitions: &Arc<PartitionManager>,
     topic: &str,
-    number: u32,
-    mut from: Start,
+    partition_number: u32,
+    mut requested_start: Start,
 ) -> Result<RecordPosition, Failure> {
-    if let Start::At(StartAt::Offset(offset)) = from {
-        let mut consumer = Consumer::new(partitions.clone(), topic, number, StartAt::Offset(offset));
+    if let Start::At(StartAt::Offset(offset)) = requested_start {
+        let mut consumer =
+            Consumer::new(partitions.clone(), topic, partition_number, StartAt::Offset(offset));
         if consumer.offsets().await?.high_watermark < offset {
-            from = Start::At(StartAt::Latest);
+            requested_start = Start::At(StartAt::Latest);
         }
     }
-    Ok(from.position(partitions, topic, number).await?)
+    Ok(requested_start.position(partitions, topic, partition_number).await?)
 }
 
 /// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.
 async fn check_start(
     partitions: &Arc<PartitionManager>,
     topic: &str,
-    numbers: &[u32],
+    partition_numbers: &[u32],
     from: Start,
 ) -> Result<(), Failure> {
     let Start::At(StartAt::Offset(from)) = from else { return Ok(()) };
-    let mut end = Offset::default();
-    for number in numbers {
-        let mut consumer = Consumer::new(partitions.clone(), topic, *number, StartAt::Earliest);
+    let mut end_offset = Offset::default();
+    for partition_number in partition_numbers {
+        let mut consumer = Consumer::new(partitions.clone(), topic, *partition_number, StartAt::Earliest);
         let Ok(offsets) = consumer.offsets().await else { return Ok(()) };
-        end = end.max(offsets.high_watermark);
-        if end >= from {
+        end_offset = end_offset.max(offsets.high_watermark);
+        if end_offset >= from {
             return Ok(());
         }
     }
-    let what = if let [number] = numbers {
-        format!("partition {number} ends")
+    let subject = if let [partition_number] = partition_numbers {
+        format!("partition {partition_number} ends")
     } else {
         "all partitions end".to_owned()
     };
-    Err(Failure(format!("{what} at offset {end}, before the requested offset {from}")))
+    Err(Failure(format!("{subject} at offset {end_offset}, before the requested offset {from}")))
 }
 
 /// Reads one partition.
-struct Reader {
+struct PartitionReader {
     consumer: Consumer,
     number: u32,
     /// Where the user wants to start. `None` after the first read, with a stored position, and for a partition that was added.
-    from: Option<Start>,
+    requested_start: Option<Start>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
     follows: bool,
     retries: Retries,
 }
 
-impl Reader {
+impl PartitionReader {
     /// Reads until the end of what was committed at the start, or forever.
     /// Sends the records, each time with the position after them.
-    async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<Read>) -> Result<(), Failure> {
+    async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<FetchedBatch>) -> Result<(), Failure> {
         self.seek_start().await?;
-        let mut end = self.find_end().await?;
-        if let Some(Start::At(StartAt::Offset(from))) = self.from
-            && end.is_some_and(|end| end < from)
+        let mut end_offset = self.find_end().await?;
+        if let Some(Start::At(StartAt::Offset(requested_offset))) = self.requested_start
+            && end_offset.is_some_and(|end_offset| end_offset < requested_offset)
         {
             self.consumer.seek(StartAt::Latest);
         }
-        let mut wait = Duration::ZERO;
+        let mut fetch_wait = Duration::ZERO;
         let mut empty_answers = 0;
         while self.follows || empty_answers < EMPTY_ANSWERS_MAX {
-            let (consumed, reservation) = match self.consumer.next_in(&memory, wait).await {
-                Ok(read) => read,
+            let (records, reservation) = match self.consumer.next_in(&memory, fetch_wait).await {
+                Ok(fetched) => fetched,
                 Err(failure) => {
-                    wait = wait.min(RETRY_DELAY);
+                    fetch_wait = fetch_wait.min(RETRY_DELAY);
                     self.resume_after(failure).await?;
                     // The log may have become shorter.
-                    end = end.min(self.find_end().await?);
+                    end_offset = end_offset.min(self.find_end().await?);
                     continue;
                 }
             };
-            self.retries.succeeded();
-            wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
-            empty_answers = if consumed.is_empty() { empty_answers.saturating_add(1) } else { 0 };
+            self.retries.record_success();
+            fetch_wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
+            empty_answers = if records.is_empty() { empty_answers.saturating_add(1) } else { 0 };
             // The position counts only once it has been checked against the leader's log.
             if !self.consumer.is_checked() {
                 continue;
             }
             let Some(position) = self.consumer.position() else { continue };
-            self.from = None;
-            let is_at_end = end.is_some_and(|end| end <= position.offset());
-            let sent = sender
-                .send(Read { position: position.clone(), records: consumed, _memory: reservation })
-                .await;
-            if sent.is_err() || is_at_end {
+            self.requested_start = None;
+            let is_at_end = end_offset.is_some_and(|end_offset| end_offset <= position.offset());
+            let send_result =
+                sender.send(FetchedBatch { position: position.clone(), records, _memory: reservation }).await;
+            if send_result.is_err() || is_at_end {
                 return Ok(());
             }
         }
-        let number = self.number;
+        let partition_number = self.number;
         Err(Failure(format!(
-            "the leader of partition {number} does not know yet which records are committed: try again later"
+            "the leader of partition {partition_number} does not know yet which records are committed: try again later"
         )))
     }
 
     async fn seek_start(&mut self) -> Result<(), Failure> {
-        let Some(from) = self.from else { return Ok(()) };
+        let Some(requested_start) = self.requested_start else { return Ok(()) };
         loop {
-            match from.resolve(&mut self.consumer).await {
-                Ok(at) => {
-                    self.consumer.seek(at);
+            match requested_start.resolve(&mut self.consumer).await {
+                Ok(start_at) => {
+                    self.consumer.seek(start_at);
                     return Ok(());
                 }
                 Err(failure) => self.resume_after(failure).await?,
@@ -284,28 +309,32 @@ impl Reader {
 
     /// Prepares the next attempt after a failure, or returns the failure.
     async fn resume_after(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
-        let number = self.number;
+        let partition_number = self.number;
         match self.consumer.skip_to_valid() {
-            None => return self.wait(failure).await,
+            None => return self.back_off(failure).await,
             Some(Discontinuity::Deleted { .. })
-                if matches!(self.from, Some(Start::At(StartAt::Offset(_)))) =>
+                if matches!(self.requested_start, Some(Start::At(StartAt::Offset(_)))) =>
             {
                 return Err(failure.into());
             }
-            Some(Discontinuity::Deleted { had, start }) if self.on_deletion == OnDeletion::Stop => {
+            Some(Discontinuity::Deleted { had: next_offset, start })
+                if self.on_deletion == OnDeletion::Stop =>
+            {
                 return Err(Failure(format!(
-                    "partition {number}: the unread records from offset {had} to {start} were deleted; use `--on-deletion continue` to skip them"
+                    "partition {partition_number}: the unread records from offset {next_offset} to {start} were deleted; use `--on-deletion continue` to skip them"
                 )));
             }
-            Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
-            Some(other) if self.on_difference == OnDivergence::Stop => {
+            Some(deletion @ Discontinuity::Deleted { .. }) => {
+                eprintln!("partition {partition_number}: {deletion}")
+            }
+            Some(divergence) if self.on_difference == OnDivergence::Stop => {
                 return Err(Failure(format!(
-                    "partition {number}: {other}; use `--on-difference continue` to resume"
+                    "partition {partition_number}: {divergence}; use `--on-difference continue` to resume"
                 )));
             }
-            Some(other) => {
-                eprintln!("partition {number}: {other}; continuing with the first new record");
-                if other == Discontinuity::Replaced {
+            Some(divergence) => {
+                eprintln!("partition {partition_number}: {divergence}; continuing with the first new record");
+                if divergence == Discontinuity::Replaced {
                     self.consumer.seek(self.on_deletion.start_of_unread());
                 }
             }
@@ -314,24 +343,29 @@ impl Reader {
     }
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
-    async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+    async fn back_off(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         if let Some(denial) = failure.denial()
             && self.retries.should_retry(denial)
         {
-            if self.retries.is_new(Some(denial)) {
+            if self.retries.record_failure(Some(denial)) {
                 eprintln!("cannot read partition {}, retrying: {failure}", self.number);
             }
             sleep(RETRY_DELAY_AFTER_DENIAL).await;
             return Ok(());
         }
         let ConsumeFailure::TooLate(reason) = &failure else {
-            let at = self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
-            return Err(Failure(format!("partition {}{}: {failure}", self.number, at.unwrap_or_default())));
+            let offset_text =
+                self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
+            return Err(Failure(format!(
+                "partition {}{}: {failure}",
+                self.number,
+                offset_text.unwrap_or_default()
+            )));
         };
         if !self.follows {
             return Err(Failure(format!("partition {}: {failure}", self.number)));
         }
-        if self.retries.is_new(None) {
+        if self.retries.record_failure(None) {
             eprintln!("cannot read partition {}, retrying: {reason}", self.number);
         }
         sleep(RETRY_DELAY).await;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::output::Failure;
 
 /// Errors of a file that can still be written in place, such as a bind mount.
-const IRREPLACEABLE: [ErrorKind; 4] = [
+const IRREPLACEABLE_ERRORS: [ErrorKind; 4] = [
     ErrorKind::ResourceBusy,
     ErrorKind::PermissionDenied,
     ErrorKind::ReadOnlyFilesystem,
@@ -38,27 +38,29 @@ pub struct PositionFile {
 
 impl PositionFile {
     pub fn read(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
-        let new = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
-        let Some(path) = path else { return Ok(new) };
-        let problem = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));
-        let unwritable = |error: io::Error| problem(&format_args!("cannot store a position there: {error}"));
-        let new = PositionFile { path: Some(writable_target(path).map_err(unwritable)?), ..new };
-        let text = std::fs::read_to_string(path).map_err(|error| problem(&error))?;
+        let empty_file = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
+        let Some(path) = path else { return Ok(empty_file) };
+        let to_failure = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));
+        let to_write_failure =
+            |error: io::Error| to_failure(&format_args!("cannot store a position there: {error}"));
+        let empty_file =
+            PositionFile { path: Some(writable_target(path).map_err(to_write_failure)?), ..empty_file };
+        let text = std::fs::read_to_string(path).map_err(|error| to_failure(&error))?;
         // An editor may have added a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
-            return Ok(new);
+            return Ok(empty_file);
         }
-        let found: PositionFile = serde_json::from_str(text).map_err(|error| {
-            problem(&format_args!("this is no position file ({error}): use another file"))
+        let stored_file: PositionFile = serde_json::from_str(text).map_err(|error| {
+            to_failure(&format_args!("this is no position file ({error}): use another file"))
         })?;
-        if found.topic != topic {
-            return Err(problem(&format_args!(
+        if stored_file.topic != topic {
+            return Err(to_failure(&format_args!(
                 "the file has a position in topic {:?}: use another file",
-                found.topic
+                stored_file.topic
             )));
         }
-        Ok(PositionFile { path: new.path, ..found })
+        Ok(PositionFile { path: empty_file.path, ..stored_file })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -69,20 +71,22 @@ impl PositionFile {
     pub fn position(&self, id: PartitionId) -> Option<RecordPosition> {
         let offset = Offset::new(*self.partitions.get(&id.number)?);
         match self.logs.get(&id.number) {
-            Some(stored) if stored.partition().number == id.number && stored.offset() == offset => {
-                Some(stored.clone())
+            Some(stored_position)
+                if stored_position.partition().number == id.number && stored_position.offset() == offset =>
+            {
+                Some(stored_position.clone())
             }
             _ => Some(RecordPosition::new(id, offset)),
         }
     }
 
     pub fn record(&mut self, position: RecordPosition) {
-        let number = position.partition().number;
-        if self.logs.get(&number) != Some(&position) {
+        let partition_number = position.partition().number;
+        if self.logs.get(&partition_number) != Some(&position) {
             self.has_changed = true;
         }
-        self.partitions.insert(number, position.offset().value());
-        self.logs.insert(number, position);
+        self.partitions.insert(partition_number, position.offset().value());
+        self.logs.insert(partition_number, position);
     }
 
     /// Replaces the file, if the position has changed.
@@ -93,23 +97,23 @@ impl PositionFile {
         self.has_changed = false;
         let Some(path) = &self.path else { return Ok(()) };
         let json = serde_json::to_vec(self)?;
-        let written = match std::fs::metadata(path) {
+        let write_result = match std::fs::metadata(path) {
             // A device such as `/dev/null` must stay what it is.
-            Ok(found) if !found.is_file() => Ok(()),
+            Ok(metadata) if !metadata.is_file() => Ok(()),
             _ => match replace(path, &json) {
-                Err(error) if IRREPLACEABLE.contains(&error.kind()) => overwrite(path, json),
-                replaced => replaced,
+                Err(error) if IRREPLACEABLE_ERRORS.contains(&error.kind()) => overwrite(path, json),
+                replace_result => replace_result,
             },
         };
-        written.map_err(|error| Failure(format!("{}: {error}", path.display())))
+        write_result.map_err(|error| Failure(format!("{}: {error}", path.display())))
     }
 }
 
 /// Creates the file if it is missing, and returns its path without symbolic links. Fails if it cannot be written.
 fn writable_target(path: &Path) -> io::Result<PathBuf> {
-    let opened = File::options().append(true).create(true).open(path);
+    let open_result = File::options().append(true).create(true).open(path);
     let target = path.canonicalize();
-    match (opened, target) {
+    match (open_result, target) {
         (Ok(_), target) => target,
         // A read-only file can still be replaced.
         (Err(_), Ok(target)) if target.is_file() => {
@@ -122,18 +126,18 @@ fn writable_target(path: &Path) -> io::Result<PathBuf> {
 
 /// Replaces a file atomically.
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = path.with_added_extension("new");
-    let mut file = File::create(&temporary)?;
+    let temporary_path = path.with_added_extension("new");
+    let mut file = File::create(&temporary_path)?;
     // Some file systems have no permissions.
-    let _ = std::fs::metadata(path).and_then(|old| file.set_permissions(old.permissions()));
-    let replaced = file
+    let _ = std::fs::metadata(path).and_then(|old_metadata| file.set_permissions(old_metadata.permissions()));
+    let replace_result = file
         .write_all(content)
         .and_then(|()| file.sync_data())
-        .and_then(|()| std::fs::rename(&temporary, path));
-    if replaced.is_err() {
-        let _ = std::fs::remove_file(&temporary);
+        .and_then(|()| std::fs::rename(&temporary_path, path));
+    if replace_result.is_err() {
+        let _ = std::fs::remove_file(&temporary_path);
     }
-    replaced
+    replace_result
 }
 
 /// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.

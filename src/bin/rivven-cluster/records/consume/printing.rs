@@ -201,6 +201,6 @@ impl Shared {
 
 /// Stores the error for the end of the command. After any error, the output counts as closed.
 fn record_write_error(error: io::Error) -> OutputState {
-    output::check_write(Err(error));
+    output::record_write_result(Err(error));
     OutputState::Closed
 }

@@ -10,11 +10,11 @@ pub(super) struct Retries {
     /// Whether the command has had its grants. One that never had them is a mistake, and fails.
     was_permitted: bool,
     /// The failure that was reported last.
-    reported: Option<Cause>,
+    last_reported_cause: Option<FailureCause>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Cause {
+enum FailureCause {
     Outage,
     Denial(DenialKind),
 }
@@ -22,12 +22,12 @@ enum Cause {
 impl Retries {
     pub(super) async fn begin(client: &Client, follows: bool, topic: &str, group: Option<&str>) -> Retries {
         let was_permitted = follows && is_permitted(client, topic, group).await;
-        Retries { follows, was_permitted, reported: None }
+        Retries { follows, was_permitted, last_reported_cause: None }
     }
 
-    pub(super) fn succeeded(&mut self) {
+    pub(super) fn record_success(&mut self) {
         self.was_permitted = true;
-        self.reported = None;
+        self.last_reported_cause = None;
     }
 
     /// Returns whether the command waits until this denial ends.
@@ -36,10 +36,10 @@ impl Retries {
     }
 
     /// Records a failure, and returns whether it differs from the last one. A failure without a denial is an outage.
-    pub(super) fn is_new(&mut self, denial: Option<DenialKind>) -> bool {
-        let cause = denial.map_or(Cause::Outage, Cause::Denial);
-        let is_new = self.reported != Some(cause);
-        self.reported = Some(cause);
+    pub(super) fn record_failure(&mut self, denial: Option<DenialKind>) -> bool {
+        let cause = denial.map_or(FailureCause::Outage, FailureCause::Denial);
+        let is_new = self.last_reported_cause != Some(cause);
+        self.last_reported_cause = Some(cause);
         is_new
     }
 }
@@ -49,9 +49,9 @@ async fn is_permitted(client: &Client, topic: &str, group: Option<&str>) -> bool
     // A client without a list of grants is unrestricted.
     let Some(grants) = grants else { return true };
     let caller = Caller::Client.into();
-    let has = |access, resource, name| {
+    let has_grant = |access, resource, name| {
         Permissions::new(&caller, &grants).require_name(access, resource, name).is_ok()
     };
-    has(Access::Read, Resource::Topic, topic)
-        && group.is_none_or(|group| has(Access::Write, Resource::Group, group))
+    has_grant(Access::Read, Resource::Topic, topic)
+        && group.is_none_or(|group| has_grant(Access::Write, Resource::Group, group))
 }
