@@ -131,7 +131,7 @@ impl Frame {
     /// Returns [`WireError::TooLong`] if the body exceeds [`FRAME_BYTES_MAX`]. The limits on commands and appends keep
     /// messages between nodes below that size, but the answer of a state machine can exceed it.
     pub fn encode(&self) -> Result<Bytes, WireError> {
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + self.body_bytes());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + self.estimated_body_bytes());
         self.encode_into(&mut bytes, FRAME_BYTES_MAX)?;
         Ok(Bytes::from(bytes))
     }
@@ -171,7 +171,7 @@ impl Frame {
 
     /// Returns the length of the body of a request or a reply, and estimates that of a message. To measure a message with
     /// many entries would take longer than to let the memory grow.
-    pub(crate) fn body_bytes(&self) -> usize {
+    pub(crate) fn estimated_body_bytes(&self) -> usize {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
             Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
