@@ -1,7 +1,7 @@
 //! Checks the sources for rules that the compiler does not know, and reports what to do instead.
 //!
 //! * Each layer imports only the layers below it, see [`LAYERS`].
-//! * No two modules import each other, directly or in a cycle. In the simulator, a re-export counts as an import.
+//! * No two modules import each other, directly or in a cycle. A re-export counts as an import.
 //! * No part of a node can change another one.
 //! * Only `node::compat` knows a carrier, and the parts of a node never see a released input.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
@@ -171,8 +171,26 @@ fn no_placeholders_debug_macros_or_ignored_tests() {
 fn is_packed_let(statement: &str) -> bool {
     let Some((_, binding)) = statement.rsplit_once("let (") else { return false };
     let Some((pattern, value)) = binding.split_once(") =") else { return false };
-    let only_binds = !pattern.contains(['(', '{', '[', '=']) && !pattern.contains("::");
-    only_binds && value.trim_start().starts_with('(') && value.ends_with(')') && !pattern.contains("..")
+    let only_binds = !pattern.contains(['(', '{', '[', '=', '.', ':']);
+    // `(function)(x, y)` and `(*pair).clone()` are no tuples.
+    let value = value.trim_start();
+    let starts_tuple = value.strip_prefix('(').is_some_and(has_comma_at_top_level);
+    only_binds && starts_tuple && value.ends_with(')')
+}
+
+/// Returns whether a comma precedes the parenthesis that closes a group.
+fn has_comma_at_top_level(group: &str) -> bool {
+    let mut depth = 0;
+    for letter in group.chars() {
+        match letter {
+            ',' if depth == 0 => return true,
+            ')' if depth == 0 => return false,
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' => depth -= 1,
+            _ => {}
+        }
+    }
+    false
 }
 
 #[test]
@@ -361,7 +379,7 @@ fn imports_follow_the_layering() {
 
 #[test]
 fn modules_have_no_import_cycles() {
-    assert_no_cycle(Imports::read("src").arrows());
+    assert_no_cycle(Imports::read("src").with_indirect().arrows());
     assert_no_cycle(Imports::read("sim/src").with_indirect().arrows());
 }
 
