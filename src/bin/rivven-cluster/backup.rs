@@ -143,7 +143,7 @@ impl Options {
             match self.back_up_other_members(&node, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
-                // A stream cannot be begun again, and with an operator certificate a partial backup is not wanted.
+                // Standard output cannot be rewound, and only a host without an operator certificate falls back to its node.
                 Err(OnlineFailure::Incomplete(failure))
                     if out_path.is_none() || !self.uses_node_certificate(config) =>
                 {

@@ -93,7 +93,9 @@ async fn run_node(options: &Options) -> Result<(), StopReason> {
     let flight_requests = signal(SignalKind::user_defined1())?;
     tokio::select! {
         biased;
-        prepare_result = options.unattended.prepare(&options.config) => prepare_result.map_err(StopReason::Permanent)?,
+        prepare_result = options.unattended.prepare(&options.config) => {
+            prepare_result.map_err(StopReason::Permanent)?;
+        }
         _ = stop_signals.next() => return Ok(()),
     }
     let mut file = crate::file::read(&options.config).map_err(StopReason::Permanent)?;

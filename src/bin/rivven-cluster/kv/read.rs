@@ -139,7 +139,6 @@ fn read_failure(error: ClientError) -> Failure {
     else {
         return error.into();
     };
-    // `nearest_index` is the nearest index at which a read is possible.
     if requested_index > nearest_index {
         Failure(format!(
             "cannot read at index {requested_index}: the cluster's log ends at index {nearest_index}"

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
-use rivven_cluster::quic::{ProduceFailure, Producer, ProducerSettings, RouteBy, Written};
+use rivven_cluster::quic::{PartitionManager, ProduceFailure, Producer, ProducerSettings, RouteBy, Written};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -108,6 +108,16 @@ impl ProduceOptions {
         }
     }
 
+    fn needed_partitions<'a>(&'a self, partitions: &'a Arc<PartitionManager>) -> NeededPartitions<'a> {
+        NeededPartitions { partitions, topic: &self.topic, only_partition: self.partition }
+    }
+
+    fn warn_of_unused_separator(&self) {
+        if let Some(separator) = &self.key_separator {
+            eprintln!("no line contains the separator {separator:?}, so no record has a key");
+        }
+    }
+
     /// Parses a line of the input, for a topic with this number of partitions.
     fn parse_line(&self, line: &[u8], partition_count: u32) -> Result<ParsedLine, String> {
         if !self.base64 {
@@ -137,20 +147,16 @@ struct ParsedLine {
 pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
     let partitions = Arc::new(partitions);
-    if let Some(number) = options.partition {
-        partitions.partition_for(&options.topic, RouteBy::Partition(number))?;
+    if let Some(partition) = options.partition {
+        partitions.partition_for(&options.topic, RouteBy::Partition(partition))?;
     }
     let partition_count = partitions.partitions(&options.topic)?;
     let producer = Arc::new(Producer::new(partitions.clone(), &options.topic, options.settings()));
-    let needed_partitions = NeededPartitions {
-        partitions: &partitions,
-        topic: &options.topic,
-        only_partition: options.partition,
-    };
+    let needed_partitions = options.needed_partitions(&partitions);
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
-    let mut number = 0_u64;
+    let mut line_number = 0_u64;
     let mut input_result = None;
     // When to say what the command waits for. It is `None` after that notice, until all lines that were waiting have a result.
     let mut notice_at = None;
@@ -159,8 +165,8 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
         tokio::select! {
             biased;
             Some(joined) = sends.join_next() => {
-                let (number, result) = joined?;
-                tally.record(number, result.map_err(|failure| failure.to_string()));
+                let (line_number, result) = joined?;
+                tally.record(line_number, result.map_err(|failure| failure.to_string()));
                 if notice_at.is_some() {
                     notice_at = Some(Instant::now() + NOTICE_AFTER);
                 }
@@ -177,9 +183,9 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                         continue;
                     }
                 };
-                number += 1;
+                line_number += 1;
                 match options.parse_line(&line, partition_count) {
-                    Err(problem) => tally.record(number, Err(problem)),
+                    Err(problem) => tally.record(line_number, Err(problem)),
                     Ok(parsed_line) => {
                         if parsed_line.record.key.is_some() {
                             has_seen_key = true;
@@ -188,7 +194,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                             notice_at = Some(Instant::now() + NOTICE_AFTER);
                         }
                         let producer = producer.clone();
-                        sends.spawn(async move { (number, send(&producer, parsed_line).await) });
+                        sends.spawn(async move { (line_number, send(&producer, parsed_line).await) });
                     }
                 }
             }
@@ -199,18 +205,15 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             else => break,
         }
     }
-    if !has_seen_key
-        && number > 0
-        && let Some(separator) = &options.key_separator
-    {
-        eprintln!("no line contains the separator {separator:?}, so no record has a key");
+    if !has_seen_key && line_number > 0 {
+        options.warn_of_unused_separator();
     }
     tally.print();
     client.close();
     if let Some(Err(error)) = input_result {
-        return Err(Failure(format!("cannot read the input after line {number}: {error}")));
+        return Err(Failure(format!("cannot read the input after line {line_number}: {error}")));
     }
-    tally.check(number)
+    tally.check(line_number)
 }
 
 async fn send(producer: &Producer, line: ParsedLine) -> Result<Written, ProduceFailure> {
@@ -252,7 +255,7 @@ impl Tally {
         }
     }
 
-    fn record(&mut self, number: u64, result: Result<Written, String>) {
+    fn record(&mut self, line_number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
                 self.written_count += 1;
@@ -260,7 +263,7 @@ impl Tally {
             }
             Err(problem) => {
                 self.failed_count += 1;
-                eprintln!("line {number}: {problem}");
+                eprintln!("line {line_number}: {problem}");
             }
         }
     }

@@ -142,6 +142,11 @@ struct RetentionOptions {
 }
 
 impl RetentionOptions {
+    /// Returns `base` with the limits that these options set.
+    fn applied_to(&self, base: Retention) -> Retention {
+        Retention { bytes: self.keep_bytes.or(base.bytes), seconds: self.keep_seconds.or(base.seconds) }
+    }
+
     fn is_given(&self) -> bool {
         self.keep_bytes.is_some() || self.keep_seconds.is_some()
     }
@@ -245,50 +250,36 @@ async fn configure(
 
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Create {
-            access,
-            name,
-            partitions,
-            replicas,
-            min_in_sync,
-            unclean,
-            keep: retention_options,
-        } => {
-            retention_options.warn_of_mistakes();
+        Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
+            retention.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new_topic = NewTopic {
                 replicas: *replicas,
                 min_in_sync: *min_in_sync,
                 recovery,
-                retention: Retention {
-                    bytes: retention_options.keep_bytes,
-                    seconds: retention_options.keep_seconds,
-                },
+                retention: retention.applied_to(Retention::default()),
                 ..NewTopic::new(name, *partitions)
             };
             create(&manager, new_topic, access.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
-        Action::Configure { access, name, replicas, min_in_sync, keep: retention_options, keep_all } => {
-            retention_options.warn_of_mistakes();
+        Action::Configure { access, name, replicas, min_in_sync, keep: retention, keep_all } => {
+            retention.warn_of_mistakes();
             let (client, manager) = access.partitions().await?;
             let unknown_topic = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager
                 .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
-            let before = spec.ok_or_else(unknown_topic)?;
-            let base_retention = if *keep_all { Retention::default() } else { before.retention };
+            let old_spec = spec.ok_or_else(unknown_topic)?;
+            let base_retention = if *keep_all { Retention::default() } else { old_spec.retention };
             let new_spec = TopicSpec {
-                replicas: replicas.unwrap_or(before.replicas),
-                min_in_sync: min_in_sync.unwrap_or(before.min_in_sync),
-                retention: Retention {
-                    bytes: retention_options.keep_bytes.or(base_retention.bytes),
-                    seconds: retention_options.keep_seconds.or(base_retention.seconds),
-                },
-                ..before.clone()
+                replicas: replicas.unwrap_or(old_spec.replicas),
+                min_in_sync: min_in_sync.unwrap_or(old_spec.min_in_sync),
+                retention: retention.applied_to(base_retention),
+                ..old_spec.clone()
             };
-            if replicas.is_some() || min_in_sync.is_some() || retention_options.is_given() || *keep_all {
-                configure(&manager, &before, &new_spec).await?;
+            if replicas.is_some() || min_in_sync.is_some() || retention.is_given() || *keep_all {
+                configure(&manager, &old_spec, &new_spec).await?;
             } else {
                 println!(
                     "topic {name} is unchanged, because no setting was given: see `topic configure --help`"

@@ -52,7 +52,7 @@ pub async fn trim(access: &Access, name: &str, partition: u32, trim_offset: u64)
     Ok(())
 }
 
-/// Returns the first offset of an intact batch after the `damaged_offset` one, or the end of the log.
+/// Returns the first offset of an intact batch after `damaged_offset`, or the end of the log.
 async fn first_offset_after_damage(consumer: &mut Consumer, damaged_offset: u64) -> Result<u64, Failure> {
     let end = consumer.offsets().await?.high_watermark.value();
     // `low` is always in a damaged batch, and `high` is in an intact one or at the end.

@@ -77,9 +77,7 @@ async fn consume_alone(
 ) -> Result<(), Failure> {
     let topic = &options.topic;
     let mut partition_numbers = match options.partition {
-        Some(partition_number) => {
-            partitions.partition_for(topic, RouteBy::Partition(partition_number))?..partition_number + 1
-        }
+        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
         None => 0..partitions.partitions(topic)?,
     };
     let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
@@ -91,28 +89,24 @@ async fn consume_alone(
     let is_new_position_file = position_file.is_empty() && options.position.is_some();
     if is_new_position_file && may_end_early && options.start() != Start::At(start_of_unread) {
         // The run may end before it has read each partition, and the next one would take the others for new ones.
-        for partition_number in partition_numbers.clone() {
-            position_file.record(find_start(&partitions, topic, partition_number, options.start()).await?);
+        for number in partition_numbers.clone() {
+            position_file.record(find_start(&partitions, topic, number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
     let memory = partitions.memory_share(partition_numbers.end - partition_numbers.start);
-    let read_partition = |partition_number: u32,
-                          requested_start: Option<Start>,
-                          position_file: &PositionFile| {
+    let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
-            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number: partition_number })
+            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
         });
         let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => {
-                (Consumer::new(partitions.clone(), topic, partition_number, start_of_unread), requested_start)
-            }
+            None => (Consumer::new(partitions.clone(), topic, number, start_of_unread), requested_start),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = PartitionReader {
             consumer,
-            number: partition_number,
+            number,
             requested_start,
             follows,
             on_difference,
@@ -126,7 +120,7 @@ async fn consume_alone(
     let requested_start = uses_requested_start.then_some(options.start());
     let mut readers: JoinSet<_> = partition_numbers
         .clone()
-        .map(|partition_number| read_partition(partition_number, requested_start, &position_file))
+        .map(|number| read_partition(number, requested_start, &position_file))
         .collect();
     let mut printer = Printer::start(options.format(), options.count)?;
     let mut store_ticks = tokio::time::interval(STORE_INTERVAL);
@@ -139,7 +133,9 @@ async fn consume_alone(
                     // Starts readers for the partitions that were added since the last tick.
                     let partition_count = partitions.partitions(topic).unwrap_or(partition_numbers.end);
                     partition_numbers = partition_numbers.end..partition_count.max(partition_numbers.end);
-                    readers.extend(partition_numbers.clone().map(|partition_number| read_partition(partition_number, None, &position_file)));
+                    for number in partition_numbers.clone() {
+                        readers.spawn(read_partition(number, None, &position_file));
+                    }
                 }
             }
             Some(batch) = receiver.recv() => match print(&mut printer, &mut position_file, batch).await {
