@@ -6,6 +6,7 @@ mod position_file;
 mod printing;
 mod retries;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,19 +77,13 @@ async fn consume_alone(
     retries: Retries,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let mut partition_numbers = match options.partition {
-        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
-        None => 0..partitions.partitions(topic)?,
-    };
+    let mut partition_numbers = selected_partitions(options, &partitions)?;
     let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
     if position_file.is_empty() {
         check_start(&partitions, topic, &Vec::from_iter(partition_numbers.clone()), options.start()).await?;
     }
     let start_of_unread = options.on_deletion.start_of_unread();
-    let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
-    let is_new_position_file = position_file.is_empty() && options.position.is_some();
-    if is_new_position_file && may_end_early && options.start() != Start::At(start_of_unread) {
-        // The run may end before it has read each partition, and the next one would take the others for new ones.
+    if position_file.is_empty() && must_store_start(options) {
         for number in partition_numbers.clone() {
             position_file.record(find_start(&partitions, topic, number, options.start()).await?);
         }
@@ -152,6 +147,27 @@ async fn consume_alone(
     };
     position_file.write()?;
     result
+}
+
+/// Returns the numbers of the partitions to read.
+fn selected_partitions(
+    options: &ConsumeOptions,
+    partitions: &Arc<PartitionManager>,
+) -> Result<Range<u32>, Failure> {
+    let topic = &options.topic;
+    Ok(match options.partition {
+        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
+        None => 0..partitions.partitions(topic)?,
+    })
+}
+
+/// Returns whether a new position file needs the start of every partition before the first read.
+///
+/// The run may end before it has read each partition, and the next one would take the others for new ones.
+fn must_store_start(options: &ConsumeOptions) -> bool {
+    let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
+    let start_of_unread = Start::At(options.on_deletion.start_of_unread());
+    options.position.is_some() && may_end_early && options.start() != start_of_unread
 }
 
 /// Prints records, and notes the position after those that were written. Returns whether more may follow.
