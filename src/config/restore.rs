@@ -86,7 +86,7 @@ impl NodeFolder {
     /// Sets up the node of a backup in this directory, as the only voter of its cluster. It supersedes the cluster of the
     /// backup, unless it is [independent](Backup::independent).
     ///
-    /// The directory may be empty, fresh from [`existing`](Self::found), or without its data. It receives a copy of the CA, and
+    /// The directory may be empty, fresh from [`found`](Self::found), or without its data. It receives a copy of the CA, and
     /// certificates for the node, an operator and a client. An existing configuration file keeps its other settings, and files that
     /// are replaced are kept in a directory `earlier-N`. With your own state machine, call [`Backup::for_machine`]
     /// first.

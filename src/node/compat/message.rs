@@ -66,6 +66,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
 pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
     let no_call = CallId { node, boot, number: NO_CALL };
     let no_position = Position::default();
+    let encode_extension = |extension| encode_extensions(no_call, no_position, [extension]);
     match message {
         PeerMessage::Formation(message) => Message::Formation(message),
         PeerMessage::Raft(message) => Message::Raft(message),
@@ -90,9 +91,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Dismissed { node } => Message::Dismissed { node },
         PeerMessage::Beat(heartbeat) => Message::Beat(heartbeat),
         PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
-        PeerMessage::Replicas(Traffic::Restart(restart)) => {
-            encode_extensions(no_call, no_position, [Extension::Restart(restart)])
-        }
+        PeerMessage::Replicas(Traffic::Restart(restart)) => encode_extension(Extension::Restart(restart)),
         PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
         PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply }) => {
@@ -101,35 +100,19 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
                 .chain(initial_state.map(Extension::InitialState));
             encode_extensions(CallId { boot, ..no_call }, no_position, extensions)
         }
-        PeerMessage::Behind => encode_extensions(no_call, no_position, [Extension::Behind]),
-        PeerMessage::EqualAges => encode_extensions(no_call, no_position, [Extension::EqualAges]),
-        PeerMessage::Fitness(fitness) => {
-            encode_extensions(no_call, no_position, [Extension::Fitness(fitness)])
-        }
-        PeerMessage::CommandLimit(limit) => {
-            encode_extensions(no_call, no_position, [Extension::CommandLimit(limit)])
-        }
-        PeerMessage::HashPoll(poll) => encode_extensions(no_call, no_position, [Extension::HashPoll(poll)]),
-        PeerMessage::Greeting(greeting) => {
-            encode_extensions(no_call, no_position, [Extension::Greeting(greeting)])
-        }
-        PeerMessage::Sighting(sighting) => {
-            encode_extensions(no_call, no_position, [Extension::Sighting(sighting)])
-        }
-        PeerMessage::Unreached(members) => {
-            encode_extensions(no_call, no_position, [Extension::Unreached(members)])
-        }
-        PeerMessage::Superseded(later_lineage) => {
-            encode_extensions(no_call, no_position, [Extension::Superseded(later_lineage)])
-        }
-        PeerMessage::DiskQuery(query) => {
-            encode_extensions(no_call, no_position, [Extension::DiskQuery(query)])
-        }
-        PeerMessage::DiskReport(report) => {
-            encode_extensions(no_call, no_position, [Extension::DiskReport(report)])
-        }
+        PeerMessage::Behind => encode_extension(Extension::Behind),
+        PeerMessage::EqualAges => encode_extension(Extension::EqualAges),
+        PeerMessage::Fitness(fitness) => encode_extension(Extension::Fitness(fitness)),
+        PeerMessage::CommandLimit(limit) => encode_extension(Extension::CommandLimit(limit)),
+        PeerMessage::HashPoll(poll) => encode_extension(Extension::HashPoll(poll)),
+        PeerMessage::Greeting(greeting) => encode_extension(Extension::Greeting(greeting)),
+        PeerMessage::Sighting(sighting) => encode_extension(Extension::Sighting(sighting)),
+        PeerMessage::Unreached(members) => encode_extension(Extension::Unreached(members)),
+        PeerMessage::Superseded(later_lineage) => encode_extension(Extension::Superseded(later_lineage)),
+        PeerMessage::DiskQuery(query) => encode_extension(Extension::DiskQuery(query)),
+        PeerMessage::DiskReport(report) => encode_extension(Extension::DiskReport(report)),
         PeerMessage::OlderCluster { node, is_final } => {
-            encode_extensions(no_call, no_position, [Extension::OlderCluster { node, is_final }])
+            encode_extension(Extension::OlderCluster { node, is_final })
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
             encode_extensions(no_call, applied, [Extension::ClusterAge { time, node, listing }])

@@ -106,6 +106,10 @@ struct ReaderHandle {
     resume: Arc<Notify>,
 }
 
+fn warn_of_idle_application(topic: &str) {
+    tracing::warn!("leaving the group of topic {topic}: the application has stopped calling for records");
+}
+
 impl Session<'_> {
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
@@ -128,10 +132,7 @@ impl Session<'_> {
                 let eviction_deadline = if is_leaving { None } else { shared.eviction_deadline(state) };
                 let Member { group, .. } = state.member.as_mut().expect("only this task removes it");
                 if eviction_deadline.is_some_and(|deadline| deadline <= client.now()) {
-                    tracing::warn!(
-                        "leaving the group of topic {}: the application has stopped calling for records",
-                        positions.topic
-                    );
+                    warn_of_idle_application(&positions.topic);
                     is_leaving = true;
                     group.handle(client.now(), GroupInput::Leave);
                 }

@@ -40,7 +40,7 @@ pub use self::options::GroupOptions;
 ///
 /// # Commits
 ///
-/// Delivery is at least once by default. Calling [`next_records`](Self::next) marks the records of the previous call as
+/// Delivery is at least once by default. Calling [`next`](Self::next) marks the records of the previous call as
 /// processed. The member commits processed records periodically, and before a partition is revoked.
 /// `docs/develop/consumer-groups.md#delivery-guarantees` describes how to get at-most-once and exactly-once processing.
 ///
@@ -244,7 +244,7 @@ impl GroupConsumer {
 
     /// Marks the last returned records before `offset` as processed.
     ///
-    /// The next call of [`next_records`](Self::next) then returns the others again, unless you finish or commit them first.
+    /// The next call of [`next`](Self::next) then returns the others again, unless you finish or commit them first.
     #[doc(alias = "store_offset")]
     pub fn finish_before(&mut self, offset: Offset) {
         let mut state = self.shared.state();
@@ -268,7 +268,7 @@ impl GroupConsumer {
     /// Returns whether this member still reads the partition of these records.
     ///
     /// Check it between slow records. Once it is `false`, call [`finish_before`](Self::finish_before) and then
-    /// [`next_records`](Self::next): the partition's next owner gets the rest.
+    /// [`next`](Self::next): the partition's next owner gets the rest.
     #[must_use]
     pub fn owns(&self, records: &GroupRecords) -> bool {
         let number = records.position.partition().number;
@@ -297,14 +297,14 @@ impl GroupConsumer {
     /// Commits like [`GroupConsumer::commit`], and applies `changes` to the key-value store in the same transaction.
     ///
     /// If the conditions of `changes` are not [met](Transacted::is_met), neither the changes nor the position are
-    /// committed. Retry before you call [`next_records`](Self::next), which would mark the records as processed.
+    /// committed. Retry before you call [`next`](Self::next), which would mark the records as processed.
     ///
     /// `changes` can have at most 127 conditions and 127 operations, and no `otherwise` branch. If you write a key for
     /// each record, lower [`records_max`](GroupOptions::records_max) or use [`commit_before`](Self::commit_before).
     ///
     /// # Errors
     ///
-    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next_records`:
+    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next`:
     /// records that were not committed are delivered again.
     pub async fn commit_with(&mut self, changes: Transaction) -> Result<Transacted, GroupFailure> {
         self.commit_up_to(None, changes).await
@@ -312,7 +312,7 @@ impl GroupConsumer {
 
     /// Like [`GroupConsumer::commit_with`], but commits only the last returned records before `offset`.
     ///
-    /// The next call of [`next_records`](Self::next) returns the records that are not committed again, unless you finish them first.
+    /// The next call of [`next`](Self::next) returns the records that are not committed again, unless you finish them first.
     ///
     /// # Errors
     ///
@@ -387,7 +387,7 @@ impl GroupConsumer {
 
     /// Commits the processed records and leaves the group, so that the other members take over immediately.
     ///
-    /// The records of the last call of `next_records` count as processed only if you call [`finish`](Self::finish) first.
+    /// The records of the last call of `next` count as processed only if you call [`finish`](Self::finish) first.
     ///
     /// # Errors
     ///

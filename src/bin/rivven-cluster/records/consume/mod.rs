@@ -91,9 +91,7 @@ async fn consume_alone(
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
     let memory = partitions.memory_share(partition_numbers.end - partition_numbers.start);
     let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
-        let id = partitions.with_metadata(|metadata| {
-            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
-        });
+        let id = partition_id(&partitions, topic, number);
         let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
             None => (Consumer::new(partitions.clone(), topic, number, start_of_unread), requested_start),
@@ -147,6 +145,11 @@ async fn consume_alone(
     };
     position_file.write()?;
     result
+}
+
+fn partition_id(partitions: &PartitionManager, topic: &str, number: u32) -> Option<PartitionId> {
+    partitions
+        .with_metadata(|metadata| metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number }))
 }
 
 /// Returns the numbers of the partitions to read.
