@@ -57,11 +57,11 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         marks: MarkCounts::default(),
         now: Instant::ORIGIN,
         client: ClientMachine::new(Nodes::new((0..KNOWN_NODES).map(address).collect()), Seed::new(seed)),
-        session: LogIndex::new(1),
-        lifetimes: SortedMap::new(),
-        pending: SortedMap::new(),
-        in_flight: Vec::new(),
-        number_owners: SortedMap::new(),
+        newest_session: LogIndex::new(1),
+        session_lifetimes: SortedMap::new(),
+        pending_requests: SortedMap::new(),
+        attempts_in_flight: Vec::new(),
+        request_ids_by_sequence: SortedMap::new(),
     };
     let violation = caught(|| world.run()).err();
     Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
@@ -74,12 +74,12 @@ struct World {
     now: Instant,
     client: ClientMachine,
     /// The session that was opened last.
-    session: LogIndex,
-    lifetimes: SortedMap<LogIndex, Duration>,
-    pending: SortedMap<u64, PendingRequest>,
-    in_flight: Vec<Attempt>,
+    newest_session: LogIndex,
+    session_lifetimes: SortedMap<LogIndex, Duration>,
+    pending_requests: SortedMap<u64, PendingRequest>,
+    attempts_in_flight: Vec<Attempt>,
     /// The ID of the request that has used each sequence number of each session.
-    number_owners: SortedMap<(LogIndex, u64), u64>,
+    request_ids_by_sequence: SortedMap<(LogIndex, u64), u64>,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -124,8 +124,8 @@ struct Attempt {
 
 impl PendingRequest {
     /// Returns whether the client still acts on the outcome of this attempt.
-    fn accepts_outcome_of(&self, attempt: u64, is_final: bool) -> bool {
-        let completes_late = is_final && self.silent_attempts.contains(&attempt);
+    fn accepts_outcome_of(&self, attempt: u64, completes_request: bool) -> bool {
+        let completes_late = completes_request && self.silent_attempts.contains(&attempt);
         self.awaited_attempt == Some(attempt) || completes_late
     }
 }
@@ -136,7 +136,7 @@ impl World {
             match self.rng.below(40) {
                 0..10 => self.start_request(id),
                 10 => self.cancel_recent_request(id),
-                11..32 if !self.in_flight.is_empty() => self.complete_attempt(),
+                11..32 if !self.attempts_in_flight.is_empty() => self.complete_attempt(),
                 _ => {
                     let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
                     let millis = self.rng.below(millis_max);
@@ -150,7 +150,7 @@ impl World {
 
     fn cancel_recent_request(&mut self, newest_id: u64) {
         let id = newest_id.saturating_sub(self.rng.below(10));
-        self.pending.remove(&id);
+        self.pending_requests.remove(&id);
         self.handle(ClientInput::Cancel { id });
     }
 
@@ -158,8 +158,11 @@ impl World {
         let millis_max = if self.rng.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
         let until = self.now + Duration::from_millis(self.rng.below(millis_max));
         let uses_previous_session = self.rng.chance(1, 4);
-        let session =
-            if uses_previous_session { LogIndex::new(self.session.value() - 1) } else { self.session };
+        let session = if uses_previous_session {
+            LogIndex::new(self.newest_session.value() - 1)
+        } else {
+            self.newest_session
+        };
         let single_request = |request| ClientInput::Ask { id, request, until };
         let execute = |command| ClientInput::Execute { id, session, command, until };
         let (kind, input) = match self.rng.below(20) {
@@ -179,7 +182,7 @@ impl World {
             }
             _ => (RequestKind::SessionCommand, execute("command".into())),
         };
-        self.pending.insert(
+        self.pending_requests.insert(
             id,
             PendingRequest {
                 kind,
@@ -198,20 +201,23 @@ impl World {
     }
 
     fn complete_attempt(&mut self) {
-        let position = below(&mut self.rng, self.in_flight.len());
+        let position = below(&mut self.rng, self.attempts_in_flight.len());
         let is_duplicated = self.rng.chance(1, 8);
-        let Attempt { id, attempt, kind } =
-            if is_duplicated { self.in_flight[position] } else { self.in_flight.swap_remove(position) };
+        let Attempt { id, attempt, kind } = if is_duplicated {
+            self.attempts_in_flight[position]
+        } else {
+            self.attempts_in_flight.swap_remove(position)
+        };
         let outcome = self.random_outcome(kind);
         if self.verbose {
             println!("{:?} attempt {attempt} of request {id}: {outcome:?}", self.now);
         }
-        let is_final = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
-        if let Some(pending) = self.pending.get_mut(&id)
-            && pending.accepts_outcome_of(attempt, is_final)
+        let completes_request = !matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown));
+        if let Some(pending) = self.pending_requests.get_mut(&id)
+            && pending.accepts_outcome_of(attempt, completes_request)
         {
             self.marks.add(Mark::Late, u64::from(pending.awaited_attempt != Some(attempt)));
-            if is_final {
+            if completes_request {
                 pending.silent_attempts.clear();
                 pending.retry_deadline = None;
             }
@@ -260,35 +266,40 @@ impl World {
         let RequestKind::Open(lifetime) = kind else {
             return Reply::Done { at: Position::default(), answer: Bytes::new() };
         };
-        self.session = self.session.next();
+        self.newest_session = self.newest_session.next();
         let (lifetime_min, lifetime_max) = LIFETIMES;
-        self.lifetimes.insert(self.session, lifetime.clamp(lifetime_min, lifetime_max));
-        Reply::Opened { session: self.session }
+        self.session_lifetimes.insert(self.newest_session, lifetime.clamp(lifetime_min, lifetime_max));
+        Reply::Opened { session: self.newest_session }
     }
 
     fn advance_millis(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
         let is_overdue =
             |pending: &PendingRequest| pending.retry_deadline.is_some_and(|deadline| deadline <= self.now);
-        let overdue_ids: Vec<u64> =
-            self.pending.iter().filter(|(_, pending)| is_overdue(pending)).map(|(id, _)| *id).collect();
+        let overdue_ids: Vec<u64> = self
+            .pending_requests
+            .iter()
+            .filter(|(_, pending)| is_overdue(pending))
+            .map(|(id, _)| *id)
+            .collect();
         self.record_silent_attempts();
         self.client.handle_timeout(self.now);
         self.drain();
         for id in overdue_ids {
-            let is_retried = self.pending.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
+            let is_retried =
+                self.pending_requests.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
             assert!(is_retried, "request {id} stays at a silent node");
             self.marks.add(Mark::Silent, 1);
         }
         assert!(
-            self.pending.values().all(|pending| self.now < pending.until),
+            self.pending_requests.values().all(|pending| self.now < pending.until),
             "a request outlasts its deadline"
         );
     }
 
     /// Finds the attempts that have become silent. These may have been applied.
     fn record_silent_attempts(&mut self) {
-        for pending in self.pending.values_mut() {
+        for pending in self.pending_requests.values_mut() {
             if pending.silent_at.is_some_and(|at| at <= self.now)
                 && let Some(attempt) = pending.awaited_attempt.take()
             {
@@ -304,7 +315,7 @@ impl World {
     fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
         // Number 0 marks a renewal, which must succeed well within the lifetime.
         if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
-            return self.lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
+            return self.session_lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
         }
         if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE_TIMEOUT) }
     }
@@ -328,7 +339,7 @@ impl World {
 
     fn on_send(&mut self, id: u64, attempt: u64, to: PeerName, request: &Request) {
         let silence_timeout = self.silence_timeout_of(request);
-        let pending = self.pending.get_mut(&id).expect("only a pending request is sent");
+        let pending = self.pending_requests.get_mut(&id).expect("only a pending request is sent");
         // The timeout doubles with each silent attempt.
         pending.silent_at =
             silence_timeout.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
@@ -346,17 +357,17 @@ impl World {
             && let Request::Propose(Proposal::Once { ticket, command }) = request
         {
             assert!(command.len() < OVERSIZED_COMMAND_BYTES, "command {id} is too large to be sent");
-            match self.number_owners.insert((ticket.session, ticket.number), id) {
-                Some(owner) => assert_eq!(owner, id, "two commands share {ticket:?}"),
+            match self.request_ids_by_sequence.insert((ticket.session, ticket.number), id) {
+                Some(first_request_id) => assert_eq!(first_request_id, id, "two commands share {ticket:?}"),
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
             }
             self.marks.add(Mark::Retried, u64::from(pending.may_be_applied));
         }
-        self.in_flight.push(Attempt { id, attempt, kind: pending.kind });
+        self.attempts_in_flight.push(Attempt { id, attempt, kind: pending.kind });
     }
 
     fn on_done(&mut self, id: u64, result: &Result<Reply, ClientError>) {
-        let pending = self.pending.remove(&id).expect("only a pending request completes");
+        let pending = self.pending_requests.remove(&id).expect("only a pending request completes");
         let is_command = matches!(pending.kind, RequestKind::Command | RequestKind::SessionCommand);
         let may_be_applied = pending.may_be_applied || pending.awaited_attempt.is_some();
         match result {

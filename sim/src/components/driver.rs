@@ -89,7 +89,7 @@ pub(super) trait Driver {
         while let Some(output) = self.poll(host) {
             let processes = self.processes();
             if let NodeOutput::ReadWallClock = output {
-                processes.handle(host, NodeInput::wall_clock(processes.wall()));
+                processes.handle(host, NodeInput::wall_clock(processes.wall_clock()));
                 continue;
             }
             if let NodeOutput::Reply { id, .. } = &output {
@@ -197,7 +197,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         leaders.map(|(host, _)| *host).collect()
     }
 
-    pub(super) fn wall(&self) -> WallSeconds {
+    pub(super) fn wall_clock(&self) -> WallSeconds {
         WALL_CLOCK_START.plus(self.now.saturating_since(Instant::ORIGIN))
     }
 

@@ -51,7 +51,7 @@ struct State {
     started_at: Instant,
     socket_count: u64,
     bandwidth_mbits: u64,
-    delay: Duration,
+    one_way_delay: Duration,
     /// Longest time for which a packet waits.
     queue_delay_max: Duration,
     /// Time until which the link is busy toward the near network, and toward the far one.
@@ -104,14 +104,14 @@ impl Wire {
         queue_delay_max: Duration,
         seed: Seed,
     ) -> Wire {
-        let delay = round_trip / 2;
+        let one_way_delay = round_trip / 2;
         let busy_until = [Instant::now(); 2];
         Wire(Arc::new(Mutex::new(State {
             seed,
             started_at: Instant::now(),
             socket_count: 0,
             bandwidth_mbits,
-            delay,
+            one_way_delay,
             queue_delay_max,
             busy_until,
             sent_bytes: SortedMap::new(),
@@ -193,7 +193,7 @@ impl State {
             return None;
         }
         *busy_until = now.max(*busy_until) + transmission_time(bytes);
-        Some(*busy_until + self.delay)
+        Some(*busy_until + self.one_way_delay)
     }
 }
 
@@ -220,13 +220,13 @@ impl AsyncUdpSocket for Socket {
             && let Some(mailbox) = state.mailboxes.get_mut(&to)
         {
             state.datagram_count += 1;
-            let is_first = mailbox
+            let arrives_first = mailbox
                 .arriving
                 .first_key_value()
                 .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
             mailbox.arriving.insert((arrives_at, state.datagram_count), datagram);
-            if is_first && let Some(waker) = mailbox.waker.take() {
+            if arrives_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }
         }

@@ -23,7 +23,7 @@ use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
 
 /// Time that a message, a connection or a write takes.
-const TICK: Duration = Duration::from_millis(40);
+const LATENCY: Duration = Duration::from_millis(40);
 /// Lowest feature level at which a message has the lineage of its sender.
 const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
@@ -48,14 +48,14 @@ pub(super) struct Fleet {
     /// Each command is the next byte, so that no command is proposed twice.
     last_command: u8,
     /// The host that is sampled more often than the others.
-    favorite_host: u64,
+    favored_host: u64,
     verbose: bool,
 }
 
 impl Fleet {
     pub(super) fn new(mut rng: Stream, verbose: bool) -> Fleet {
         Fleet {
-            favorite_host: rng.between(1, 3),
+            favored_host: rng.between(1, 3),
             sends_lineage_in_streams: rng.chance(1, 2),
             stream_lineages: SortedMap::new(),
             rng,
@@ -84,7 +84,7 @@ impl Fleet {
 
     /// Draws a host. It is often the same one, so that several steps concern it.
     pub(super) fn random_host(&mut self) -> u64 {
-        if self.rng.chance(2, 5) { self.favorite_host } else { self.rng.between(1, HOSTS + 1) }
+        if self.rng.chance(2, 5) { self.favored_host } else { self.rng.between(1, HOSTS + 1) }
     }
 
     /// Draws the ID of an installed node, or sometimes any low one.
@@ -92,7 +92,7 @@ impl Fleet {
         let mut nodes: Vec<NodeId> =
             self.installations.values().map(|installation| installation.config.id).collect();
         // The node on the favorite host counts twice.
-        nodes.extend(self.installations.get(&self.favorite_host).map(|installation| installation.config.id));
+        nodes.extend(self.installations.get(&self.favored_host).map(|installation| installation.config.id));
         nodes.extend(NodeId::new(self.rng.between(1, 12)));
         self.pick(&nodes)
     }
@@ -105,14 +105,14 @@ impl Fleet {
         self.links.contains_key(&host)
     }
 
-    pub(super) fn running(&self) -> Vec<u64> {
+    pub(super) fn running_hosts(&self) -> Vec<u64> {
         self.links.keys().copied().collect()
     }
 
     /// Returns the hosts whose running nodes have this lineage, or are to join it.
     pub(super) fn hosts_of(&self, lineage: Lineage) -> Vec<u64> {
         let lineage_of = |host: u64| self.node(host).lineage().or(self.installations[&host].expected_lineage);
-        self.running().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
+        self.running_hosts().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
     }
 
     /// Recovers the disk of a member, or replaces it with its restored backup.
@@ -123,7 +123,7 @@ impl Fleet {
         is_independent: bool,
     ) {
         let node = installation.config.id;
-        let wall = self.processes.wall();
+        let wall_clock = self.processes.wall_clock();
         let durable = installation.disk.recover().expect("memory does not fail");
         if durable.standing.cluster().is_none() {
             return;
@@ -131,8 +131,8 @@ impl Fleet {
         let cluster_id_seed = is_independent.then(|| Seed::new(self.rng.draw()));
         if succession == Succession::Recover {
             let plan = match cluster_id_seed {
-                Some(seed) => durable.survive_independently(node, wall, seed),
-                None => durable.survive_at(node, wall),
+                Some(seed) => durable.survive_independently(node, wall_clock, seed),
+                None => durable.survive_at(node, wall_clock),
             };
             let batch = plan.expect("a member can be recovered").batch;
             installation.disk.write(&batch).expect("memory does not fail");
@@ -142,7 +142,7 @@ impl Fleet {
         let mut file = Vec::new();
         backup::back_up(&mut installation.disk, &owner, &mut file).expect("a member can be backed up");
         installation.disk = MemoryStorage::default();
-        let mut backup = Backup::open(&file[..], &owner).expect("the backup is intact").at(wall);
+        let mut backup = Backup::open(&file[..], &owner).expect("the backup is intact").at(wall_clock);
         if let Some(seed) = cluster_id_seed {
             backup = backup.independent(seed);
         }
@@ -203,9 +203,9 @@ impl Fleet {
         }
     }
 
-    pub(super) fn send_request(&mut self, host: u64, from: Caller, request: Request) -> RequestId {
-        self.print_event(host, format_args!("{from:?} asks: {request:?}"));
-        let input = self.processes.request(host, from, request);
+    pub(super) fn send_request(&mut self, host: u64, caller: Caller, request: Request) -> RequestId {
+        self.print_event(host, format_args!("{caller:?} asks: {request:?}"));
+        let input = self.processes.request(host, caller, request);
         self.handle_and_drain(host, input);
         self.processes.last_request_id
     }
@@ -222,10 +222,10 @@ impl Fleet {
     pub(super) fn run_for_millis(&mut self, millis: u64) {
         let end = self.processes.now + Duration::from_millis(millis);
         while self.processes.now < end {
-            for host in self.running() {
+            for host in self.running_hosts() {
                 self.update_links(host);
             }
-            self.run_for(TICK);
+            self.run_for(LATENCY);
         }
         for process in self.processes.running.values() {
             self.history.check_state(&process.machine);
@@ -242,7 +242,7 @@ impl Fleet {
         }
         for (name, link) in changes {
             let state = match link {
-                Link::Up(peer) => LinkState::Up { node: self.installations[&peer].config.id },
+                Link::Up(peer_host) => LinkState::Up { node: self.installations[&peer_host].config.id },
                 Link::Dialing | Link::Down => LinkState::Down { reason: "no answer".to_owned() },
             };
             let own_id = self.node(host).id();
@@ -257,31 +257,32 @@ impl Fleet {
 
     /// Returns the next state of a link. A connection outlasts the DNS record that it was made with.
     fn next_link_state(&self, host: u64, name: &PeerName, link: Link) -> Link {
-        let peer = if let Link::Up(peer) = link { Some(peer) } else { self.dns.get(name).copied() };
-        let Some(peer) = peer else { return Link::Down };
-        let is_on_same_side = self.isolated_hosts.contains(&peer) == self.isolated_hosts.contains(&host);
-        if self.is_running(peer) && is_on_same_side { Link::Up(peer) } else { Link::Down }
+        let peer_host =
+            if let Link::Up(peer_host) = link { Some(peer_host) } else { self.dns.get(name).copied() };
+        let Some(peer_host) = peer_host else { return Link::Down };
+        let is_on_same_side = self.isolated_hosts.contains(&peer_host) == self.isolated_hosts.contains(&host);
+        if self.is_running(peer_host) && is_on_same_side { Link::Up(peer_host) } else { Link::Down }
     }
 
     /// Sends a message over the first link that fits, whichever cluster that leads to.
     fn send(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
-        let peer = self.links[&host].iter().find_map(|(name, link)| {
-            let Link::Up(peer) = *link else { return None };
+        let peer_host = self.links[&host].iter().find_map(|(name, link)| {
+            let Link::Up(peer_host) = *link else { return None };
             let is_recipient = match to {
                 Peer::Address(address) => address == name,
-                Peer::Node(node) => *node == self.node(peer).id(),
+                Peer::Node(node) => *node == self.node(peer_host).id(),
             };
-            is_recipient.then_some(peer)
+            is_recipient.then_some(peer_host)
         });
-        let Some(peer) = peer else { return };
+        let Some(peer_host) = peer_host else { return };
         let sender = self.node(host);
         let sends_lineage_in_streams =
             self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
         let input =
             NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
         let lineage = if sends_lineage_in_streams { self.stream_lineages.get(&host).copied() } else { None };
-        self.processes.schedule(peer, TICK, Work::Input(self.lineage_input(peer, lineage)));
-        self.processes.schedule(peer, TICK, Work::Input(input));
+        self.processes.schedule(peer_host, LATENCY, Work::Input(self.lineage_input(peer_host, lineage)));
+        self.processes.schedule(peer_host, LATENCY, Work::Input(input));
     }
 
     /// Returns the input that tells the node on `host` the lineage of the sender of its next message.
@@ -297,7 +298,7 @@ impl Fleet {
     }
 
     /// Returns whether several hosts have this ID.
-    pub(super) fn is_duplicate(&self, node: NodeId) -> bool {
+    pub(super) fn is_id_duplicated(&self, node: NodeId) -> bool {
         self.installations.values().filter(|installation| installation.config.id == node).count() > 1
     }
 
@@ -315,7 +316,7 @@ impl Fleet {
             }
         }
         let resolved = NodeInput::gossip(swim::Input::Resolved { name, addresses });
-        self.processes.schedule(host, TICK, Work::Input(resolved));
+        self.processes.schedule(host, LATENCY, Work::Input(resolved));
     }
 }
 
@@ -345,8 +346,8 @@ impl Driver for Fleet {
             NodeOutput::HangUp(name) => {
                 self.links.entry(host).or_default().remove(&name);
             }
-            NodeOutput::Store(task) => self.processes.schedule(host, TICK, Work::Task(task)),
-            NodeOutput::Job(job) => self.processes.schedule(host, TICK, Work::Job(job)),
+            NodeOutput::Store(task) => self.processes.schedule(host, LATENCY, Work::Task(task)),
+            NodeOutput::Job(job) => self.processes.schedule(host, LATENCY, Work::Job(job)),
             NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),
             NodeOutput::Lineage(lineage) => {
                 self.stream_lineages.insert(host, lineage);

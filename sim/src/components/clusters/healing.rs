@@ -19,7 +19,7 @@ pub(super) fn heal(fleet: &mut Fleet) {
     fleet.run_for_millis(3000);
     let mut violation = None;
     for _ in 0..ROUNDS {
-        violation = check_leaders(fleet).or_else(|| check_members(fleet));
+        violation = leader_violation(fleet).or_else(|| member_violation(fleet));
         if violation.is_none() {
             break;
         }
@@ -30,7 +30,7 @@ pub(super) fn heal(fleet: &mut Fleet) {
 /// Each leader commits a command or yields. Of two connected clusters with different initial voters, at most one commits.
 ///
 /// Returns the violation, if there is one.
-fn check_leaders(fleet: &mut Fleet) -> Option<String> {
+fn leader_violation(fleet: &mut Fleet) -> Option<String> {
     let proposals: Vec<_> =
         fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
     fleet.run_for_millis(2000);
@@ -79,13 +79,13 @@ fn accepts_peer(fleet: &Fleet, host: u64, peer: u64) -> bool {
     let is_compatible = fleet.installations[&host].binary.is_same_machine(&fleet.installations[&peer].binary);
     let Some(members) = fleet.node(host).membership() else { return false };
     let is_excluded = is_revoked(fleet, host, peer_id) || members.removed().contains(&peer_id);
-    is_compatible && !is_excluded && !fleet.is_duplicate(peer_id)
+    is_compatible && !is_excluded && !fleet.is_id_duplicated(peer_id)
 }
 
 /// Each request has its reply, and a connected quorum that agrees on its members has a leader.
 ///
 /// Returns the violation, if there is one.
-fn check_members(fleet: &Fleet) -> Option<String> {
+fn member_violation(fleet: &Fleet) -> Option<String> {
     for (host, process) in &fleet.processes.running {
         if let Some(id) = process.pending.first() {
             return Some(format!("host {host} does not reply to {id:?}"));
@@ -104,8 +104,12 @@ fn check_members(fleet: &Fleet) -> Option<String> {
                 accepts_peer(fleet, *host, *peer) && !follows_other_machine(fleet, *host, *peer);
             peer_node.membership() == Some(members) && is_same_cluster && is_reachable && is_accepted
         };
-        let voters: BTreeSet<_> =
-            fleet.running().into_iter().filter(is_agreeing_peer).map(|peer| fleet.node(peer).id()).collect();
+        let voters: BTreeSet<_> = fleet
+            .running_hosts()
+            .into_iter()
+            .filter(is_agreeing_peer)
+            .map(|peer| fleet.node(peer).id())
+            .collect();
         let is_leaderless = node.standing().is_some_and(|soft_state| soft_state.leader.is_none());
         if members.is_quorum(&voters) && is_leaderless {
             return Some(format!("host {host} has a quorum, but no leader: {:?}", node.status().peers));

@@ -111,13 +111,13 @@ pub(super) fn operate(fleet: &mut Fleet) {
     };
     let voter_count = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
     if operator.fleet.rng.chance(1, 3 * voter_count) {
-        let target = operator.fleet.random_host();
-        operator.fleet.dns.insert(address(1), target);
+        let resolved_host = operator.fleet.random_host();
+        operator.fleet.dns.insert(address(1), resolved_host);
     }
     operator.bootstrap(1, voter_count);
     let joiner_count = operator.fleet.rng.below(3);
     for host in voter_count + 1..=voter_count + joiner_count {
-        operator.set_up(host, operator.next_id(), [address(1)].into());
+        operator.install_new_node(host, operator.next_id(), [address(1)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
         operator.bootstrap(HOSTS - 1, HOSTS);
@@ -154,29 +154,31 @@ impl Operator<'_> {
         if !installed_hosts.contains(&host) {
             host = fleet.pick(&installed_hosts);
         }
-        let mut contacts = fleet.processes.leaders();
-        if contacts.is_empty() || fleet.rng.chance(1, 6) {
-            contacts = fleet.running();
+        let mut contact_hosts = fleet.processes.leaders();
+        if contact_hosts.is_empty() || fleet.rng.chance(1, 6) {
+            contact_hosts = fleet.running_hosts();
         }
-        if contacts.is_empty() {
+        if contact_hosts.is_empty() {
             return self.restart(host, RestartChange::Nothing);
         }
-        let contact = fleet.pick(&contacts);
+        let contact_host = fleet.pick(&contact_hosts);
         let spare_host = (1..=HOSTS).find(|host| !fleet.is_running(*host));
         if fleet.rng.chance(1, 3) {
-            fleet.propose(contact);
+            fleet.propose(contact_host);
         }
         // The proposal may have let the contact finish a graceful shutdown.
-        if !fleet.is_running(contact) {
+        if !fleet.is_running(contact_host) {
             return;
         }
         fleet.print_event(host, format_args!("{action:?}"));
         match (action, spare_host) {
-            (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => requests::send(fleet, contact),
-            (Action::Enroll, _) => self.enroll(contact),
-            (Action::Strangers, _) => strangers::send(fleet, contact),
+            (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => {
+                requests::send(fleet, contact_host)
+            }
+            (Action::Enroll, _) => self.enroll(contact_host),
+            (Action::Strangers, _) => strangers::send(fleet, contact_host),
             (Action::Join, Some(spare_host)) => {
-                self.set_up(spare_host, self.next_id(), [address(contact)].into())
+                self.install_new_node(spare_host, self.next_id(), [address(contact_host)].into())
             }
             (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host, spare_host),
             (Action::Isolate, _) if fleet.isolated_hosts.is_empty() => {
@@ -184,16 +186,16 @@ impl Operator<'_> {
             }
             (Action::Isolate, _) => fleet.isolated_hosts.clear(),
             (Action::Misdirect, _) => {
-                let target = fleet.random_host();
+                let resolved_host = fleet.random_host();
 
-                fleet.dns.insert(address(host), target);
+                fleet.dns.insert(address(host), resolved_host);
                 self.restart(host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
                 fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
             }
             (Action::Kill, _) => fleet.stop(host),
-            (Action::Leave, _) => fleet.handle_and_drain(contact, NodeInput::leave()),
+            (Action::Leave, _) => fleet.handle_and_drain(contact_host, NodeInput::leave()),
             (Action::Restart(change), _) => self.restart(host, change),
         }
     }
@@ -209,7 +211,7 @@ impl Operator<'_> {
     /// Installs the initial voters of a cluster on a range of hosts.
     fn bootstrap(&mut self, first_host: u64, last_host: u64) {
         for host in first_host..=last_host {
-            self.set_up(
+            self.install_new_node(
                 host,
                 self.next_id(),
                 (first_host..=last_host).filter(|peer| *peer != host).map(address).collect(),
@@ -218,17 +220,17 @@ impl Operator<'_> {
     }
 
     /// Sends a request about tokens, and may start the node that it admits.
-    fn enroll(&mut self, contact: u64) {
-        if let Some((node, host)) = self.tokens.send(self.fleet, contact)
+    fn enroll(&mut self, contact_host: u64) {
+        if let Some((node, host)) = self.tokens.send(self.fleet, contact_host)
             && !self.used_ids.contains(&node)
             && self.fleet.rng.chance(1, 3)
         {
-            self.set_up(host, node, [address(contact)].into());
+            self.install_new_node(host, node, [address(contact_host)].into());
         }
     }
 
     /// Installs a new node.
-    fn set_up(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
+    fn install_new_node(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
         self.used_ids.insert(id);
         let mut installation = self.template.clone();
         installation.config = Config {

@@ -13,15 +13,15 @@ use super::host::address;
 use crate::components::envelope::{self, CHANGE_POLICY};
 
 pub(super) fn send(fleet: &mut Fleet, host: u64) {
-    let from = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node()) } else { Caller::Operator };
+    let caller = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node()) } else { Caller::Operator };
     let request = random_request(fleet, host);
-    let is_invalid = is_invalid(fleet, host, from, &request);
-    let id = fleet.send_request(host, from, request.clone());
-    if is_invalid {
+    let must_be_rejected = must_be_rejected(fleet, host, caller, &request);
+    let id = fleet.send_request(host, caller, request.clone());
+    if must_be_rejected {
         let reply = fleet.replies.get(&id);
         assert!(
             matches!(reply, Some(Reply::Rejected(_))),
-            "{request:?} of {from:?} was not rejected: {reply:?}"
+            "{request:?} of {caller:?} was not rejected: {reply:?}"
         );
     }
 }
@@ -97,20 +97,20 @@ fn random_step(fleet: &mut Fleet) -> Step {
     step_kind(fleet.random_node())
 }
 
-fn is_invalid(fleet: &Fleet, host: u64, from: Caller, request: &Request) -> bool {
+fn must_be_rejected(fleet: &Fleet, host: u64, caller: Caller, request: &Request) -> bool {
     let Some(members) = fleet.node(host).membership() else { return true };
     if let Request::ChangeMembers(steps) = request {
         let is_invalid_step = |step: &Step| match *step {
-            Step::Remove(node) => from != Caller::Operator && from != Caller::Node(node),
-            Step::Promote(node) | Step::Demote(node) => from != Caller::Operator || !members.contains(node),
+            Step::Remove(node) => caller != Caller::Operator && caller != Caller::Node(node),
+            Step::Promote(node) | Step::Demote(node) => caller != Caller::Operator || !members.contains(node),
             Step::AddLearner(_) | Step::Suspend(_) => true,
         };
         steps.iter().any(is_invalid_step)
     } else if let Request::AddMember { node, .. } = request {
         let is_used = members.contains(*node) || members.removed().contains(node);
-        from != Caller::Operator || is_used || is_revoked(fleet, host, *node)
+        caller != Caller::Operator || is_used || is_revoked(fleet, host, *node)
     } else if let Request::HandOver { to: Some(node) } = request {
-        from != Caller::Operator || !members.is_voter(*node)
+        caller != Caller::Operator || !members.is_voter(*node)
     } else {
         false
     }

@@ -24,13 +24,13 @@ const TOKENS_LEVEL: u16 = 4;
 const PROOF_LEVEL: u16 = 5;
 
 /// The neutral element of Ed25519. With this key, one constant signs every statement, so the world needs no signer.
-const TOKEN: Key = {
+const TOKEN_KEY: Key = {
     let mut key = [0; 32];
     key[0] = 1;
     key
 };
 
-/// The ID by which an operator revokes [`TOKEN`].
+/// The ID by which an operator revokes [`TOKEN_KEY`].
 const TOKEN_ID: &str = "01000000";
 const INVALID_SIGNATURE: [u8; 64] = [7; 64];
 
@@ -64,48 +64,48 @@ pub(super) struct TokenRequester {
     /// Hosts that have confirmed the creation of the token.
     confirming_hosts: BTreeSet<u64>,
     /// The host of the previous joining node.
-    last_host: Option<u64>,
+    last_joiner_host: Option<u64>,
 }
 
 impl TokenRequester {
     /// Sends a request, and repeats it once if it is pending. Returns the ID and the host of a node that it admits.
-    pub(super) fn send(&mut self, fleet: &mut Fleet, contact: u64) -> Option<(NodeId, u64)> {
+    pub(super) fn send(&mut self, fleet: &mut Fleet, contact_host: u64) -> Option<(NodeId, u64)> {
         // A joining node often applies again from the same host.
-        let host = match self.last_host {
-            Some(host) if fleet.rng.chance(1, 2) => host,
+        let joiner_host = match self.last_joiner_host {
+            Some(joiner_host) if fleet.rng.chance(1, 2) => joiner_host,
             _ => fleet.random_host(),
         };
-        self.last_host = Some(host);
-        let request = if self.confirming_hosts.contains(&contact) || fleet.rng.chance(1, 3) {
-            random_request(fleet, host)
+        self.last_joiner_host = Some(joiner_host);
+        let request = if self.confirming_hosts.contains(&contact_host) || fleet.rng.chance(1, 3) {
+            random_request(fleet, joiner_host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
             Request::Change(Change::Create {
-                key: TOKEN,
+                key: TOKEN_KEY,
                 authority: [0; 20],
                 uses: fleet.pick(&[2, 9]),
                 lifetime,
             })
         };
-        let mut response = send_request(fleet, contact, &request)?;
+        let mut response = send_request(fleet, contact_host, &request)?;
         if response == Response::Pending {
             fleet.run_for_millis(240);
-            response = send_request(fleet, contact, &request)?;
+            response = send_request(fleet, contact_host, &request)?;
         }
         if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
-            self.confirming_hosts.insert(contact);
+            self.confirming_hosts.insert(contact_host);
         }
         let Response::Admitted(node) = response else { return None };
         fleet.history.marks.add(Mark::Admitted, 1);
-        if is_revoked(fleet, contact, node) { None } else { Some((node, host)) }
+        if is_revoked(fleet, contact_host, node) { None } else { Some((node, joiner_host)) }
     }
 }
 
-fn random_request(fleet: &mut Fleet, host: u64) -> Request {
+fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
     let node = fleet.random_node().value();
     let key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
     let replaces = fleet.pick(&[None, Some(node), Some(node)]);
-    let joiner = JoiningNode { token: TOKEN, key, address: address(host).to_string(), replaces };
+    let joiner = JoiningNode { token: TOKEN_KEY, key, address: address(joiner_host).to_string(), replaces };
     match fleet.rng.below(40) {
         0 => Request::Change(Change::Revoke(fleet.pick(&[TOKEN_ID, "unknown"]).to_owned())),
         1 => Request::Change(Change::Admit(node, joiner)),
@@ -119,9 +119,9 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
     }
 }
 
-/// Returns the signature that [`TOKEN`] accepts for every statement.
+/// Returns the signature that [`TOKEN_KEY`] accepts for every statement.
 fn valid_signature() -> Vec<u8> {
-    [TOKEN, [0; 32]].concat()
+    [TOKEN_KEY, [0; 32]].concat()
 }
 
 /// Returns the checked response, or `None` if the node rejects the request.

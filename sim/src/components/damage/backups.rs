@@ -104,16 +104,16 @@ pub(super) fn back_up_and_restore<S: Storage>(
     assert_eq!(!report.gaps.is_empty(), has_gaps, "a backup misreports its gaps");
     run.marks.add(Mark::BackedUpWithGaps, has_gaps.into());
     for _ in 0..5 {
-        restore(run, &file, &batches);
+        check_random_restore(run, &file, &batches);
     }
     Ok(())
 }
 
-fn resume(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+fn open_store(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
     SegmentStorage::resume_sized(folder, owner, 0, SEGMENT_BYTES, |_| {})
 }
 
-fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
+fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
     let corruption = *pick(&mut run.rng, &Corruption::ALL);
     let is_cluster_backup = run.rng.chance(1, 4);
     let file = corrupted_copy(&mut run.rng, intact_backup, corruption, is_cluster_backup);
@@ -123,9 +123,9 @@ fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
     // Node 1 has written the backup. Node 2 is another member, and node 3 is no member.
     let is_eligible_node = node == 1 || (node == 2 && is_cluster_backup);
     let may_restore = cluster == owner().cluster && is_eligible_node;
-    let target = Owner { cluster, node: NodeId::new(node).expect("not 0") };
+    let target_owner = Owner { cluster, node: NodeId::new(node).expect("not 0") };
     run.print_event(format_args!(
-        "{target:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
+        "{target_owner:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
     ));
 
     let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
@@ -134,16 +134,16 @@ fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
         corruption == Corruption::ChunkMissing || is_verified != is_damaged,
         "`verify` misjudges a backup: {corruption:?}"
     );
-    let open = |file| Backup::<&[u8]>::open(file, &target).map(|backup| backup.at(RESTORE_TIME));
+    let open = |file| Backup::<&[u8]>::open(file, &target_owner).map(|backup| backup.at(RESTORE_TIME));
     let Ok(backup) = open(&file) else {
         assert!(corruption != Corruption::Intact || !may_restore, "an intact backup cannot be opened");
         return;
     };
-    assert!(may_restore, "{target:?} can restore the backup of another node");
+    assert!(may_restore, "{target_owner:?} can restore the backup of another node");
 
     let disk = SimFolder::default();
     let is_vacant = populate_directory(&mut run.rng, &disk).expect("the disk is intact");
-    let result = backup.restore_to(&disk, |folder| resume(folder, &target));
+    let result = backup.restore_to(&disk, |folder| open_store(folder, &target_owner));
     assert_eq!(
         matches!(result, Err(BackupError::NotEmpty { .. })),
         !is_vacant,
@@ -162,21 +162,25 @@ fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
         corruption == Corruption::ChangesForged || result.is_ok() == (corruption == Corruption::Intact),
         "{corruption:?}: {result:?}"
     );
-    let open_result = open_or_quarantine(&disk, |folder| resume(folder, &target));
+    let open_result = open_or_quarantine(&disk, |folder| open_store(folder, &target_owner));
     if result.is_err() {
         assert!(
             matches!(open_result, Err(StorageError::Unfinished { .. })),
             "a node starts after a failed restore"
         );
-        let retry = Backup::read(intact_backup)
-            .and_then(|backup| backup.at(RESTORE_TIME).restore_to(&disk, |folder| resume(folder, &owner())));
+        let retry = Backup::read(intact_backup).and_then(|backup| {
+            backup.at(RESTORE_TIME).restore_to(&disk, |folder| open_store(folder, &owner()))
+        });
         retry.expect("a failed restore can be repeated");
         return run.marks.add(Mark::BackupRejected, 1);
     }
     let (mut store, recovered) = open_result.expect("a restored store opens");
-    recovered.check(target.node).expect("a restored node starts");
+    recovered.check(target_owner.node).expect("a restored node starts");
     let snapshot = recovered.snapshot.expect("a restored store is not quarantined");
-    assert!(snapshot.membership.voters().iter().eq([&target.node]), "a restored node is not the only voter");
+    assert!(
+        snapshot.membership.voters().iter().eq([&target_owner.node]),
+        "a restored node is not the only voter"
+    );
     let restored_batches = read_logs(&mut store, &recovered.logs).expect("a restored store is readable");
     // The metadata of this cluster has no partitions.
     let expected = if is_cluster_backup { &[] } else { &batches[..] };
@@ -191,7 +195,7 @@ fn restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
 fn populate_directory(rng: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
     let mut is_vacant = true;
     if rng.chance(1, 2) {
-        let mut store = resume(disk.attach(), &owner())?;
+        let mut store = open_store(disk.attach(), &owner())?;
         assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
         if rng.chance(1, 2) {
             store.write(&Durable::founding_record(owner().node))?;

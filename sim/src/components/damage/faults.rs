@@ -97,7 +97,7 @@ pub(super) struct Faults {
     /// The worst damage that is not known to be repaired.
     pub(super) worst_severity: Severity,
     /// The faults in each file.
-    pub(super) files: SortedMap<String, Vec<Fault>>,
+    pub(super) faults_by_file: SortedMap<String, Vec<Fault>>,
 }
 
 impl Faults {
@@ -124,14 +124,15 @@ impl Faults {
         let fault = *pick(&mut run.rng, &self.kinds);
         let Some((name, offset)) = random_target(run, disk, fault) else { return };
         let Some(content) = disk.content(&name) else { return };
-        let end = if name == newest_segment { last_write_offset } else { content.len() };
+        let damageable_end = if name == newest_segment { last_write_offset } else { content.len() };
         let destroys_last_write = name == newest_segment && fault.severity() == Severity::Files;
-        if offset >= end || destroys_last_write {
+        if offset >= damageable_end || destroys_last_write {
             return;
         }
         let rng = &mut run.rng;
-        let write =
-            |bytes: &[u8]| layout::overwrite(disk, &name, offset, &bytes[..bytes.len().min(end - offset)]);
+        let write = |bytes: &[u8]| {
+            layout::overwrite(disk, &name, offset, &bytes[..bytes.len().min(damageable_end - offset)])
+        };
         match fault {
             Fault::PayloadBit | Fault::Bit => write(&[content[offset] ^ (1 << rng.below(8))]),
             Fault::Payload | Fault::HeaderByte => write(&[!content[offset]]),
@@ -167,7 +168,7 @@ impl Faults {
     }
 
     fn record_fault(&mut self, name: String, fault: Fault) {
-        let file_faults = self.files.entry(name).or_default();
+        let file_faults = self.faults_by_file.entry(name).or_default();
         file_faults.push(fault);
         let is_in_payloads =
             file_faults.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));

@@ -63,8 +63,8 @@ fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
 
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
 fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
-    let segments = layout::file_names(copy, "log-");
-    for name in &segments[..=below(&mut run.rng, segments.len())] {
+    let segment_names = layout::file_names(copy, "log-");
+    for name in &segment_names[..=below(&mut run.rng, segment_names.len())] {
         layout::remove(copy, name);
     }
     let snapshots = layout::file_names(copy, "snapshot-");
@@ -89,7 +89,7 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
         Err(StorageError::Open { .. }) => {
             for name in layout::file_names(disk, &format!("{prefix}log-")) {
                 let is_damaged = faults.worst_severity >= Severity::Sectors
-                    || faults.files.contains_key(&name[prefix.len()..]);
+                    || faults.faults_by_file.contains_key(&name[prefix.len()..]);
                 let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
                 assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
@@ -131,7 +131,8 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
         assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
         assert_eq!(is_being_quarantined(&disk.attach()), was_begun, "a failed quarantine changes the marker");
     }
-    let segments = [layout::file_names(disk, "log-"), layout::file_names(disk, "damaged.1.log-")].concat();
+    let segment_names =
+        [layout::file_names(disk, "log-"), layout::file_names(disk, "damaged.1.log-")].concat();
     match open_or_quarantine(&disk.attach(), resume) {
         Ok((_, recovered)) => {
             assert_eq!(recovered.standing, FormationState::Damaged, "a quarantine leaves no trace")
@@ -143,7 +144,7 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_whole = layout::file_names(disk, "damaged.1.log-").len() == segments.len()
+    let is_whole = layout::file_names(disk, "damaged.1.log-").len() == segment_names.len()
         && layout::file_names(disk, "damaged.2.").is_empty();
     assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
     salvage(run, disk, faults, "damaged.1.");

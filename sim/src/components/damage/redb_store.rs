@@ -41,7 +41,7 @@ pub(super) fn simulate(run: &mut Run) {
     let snapshot = run.history.life.durable.snapshot.as_ref().expect("the node is a member");
     store.save(snapshot).expect("the current snapshot can be saved again");
     match run.rng.below(6) {
-        0 => repair(run, &device, &mut store).expect("only one batch is damaged"),
+        0 => check_repair(run, &device, &mut store).expect("only one batch is damaged"),
         1 => {
             run.history.install_snapshot(&mut store, 0).expect("the disk is intact");
             drop(store);
@@ -62,7 +62,7 @@ fn open(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
 }
 
 /// Checks that a damaged batch fails only its own reads, and that a repair restores the state from before the damage.
-fn repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
+fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Result<(), StorageError> {
     let mut live_batches = run.history.live_batches();
     live_batches.retain(|(_, batch)| batch.records.len() > DISTINCTIVE_BYTES);
     let Some((partition, batch)) = pick_if_any(&mut run.rng, &live_batches).cloned() else {

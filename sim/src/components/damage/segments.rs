@@ -13,7 +13,7 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
 
-const PROCESSES: u64 = 6;
+const PROCESS_COUNT: u64 = 6;
 /// Length of a segment in the few runs in which the store must divide its work into steps, in bytes.
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
@@ -48,11 +48,11 @@ pub(super) fn simulate(run: &mut Run) {
     if segment_bytes == SEGMENT_BYTES {
         crashes::check_double_crashes(node.run, &node.disk);
     }
-    for process_number in 1..=PROCESSES {
+    for process_number in 1..=PROCESS_COUNT {
         let Some(mut store) = node.start() else {
             return offline::quarantine(node.run, &node.disk, &node.faults);
         };
-        let result = if process_number < PROCESSES {
+        let result = if process_number < PROCESS_COUNT {
             node.run_operations(&mut store)
         } else {
             node.back_up(&mut store)
@@ -86,7 +86,7 @@ impl Node<'_> {
             if self.run.rng.chance(1, 5) {
                 self.run.history.append(&mut store, 2, 600)?;
             }
-            self.commit_last_operation();
+            self.make_durable();
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
             self.run.history.install_snapshot(&mut store, 17 * 1024 * 1024)?;
@@ -94,7 +94,7 @@ impl Node<'_> {
             self.run.history.install_snapshot(&mut store, 0)?;
             self.run.history.append(&mut store, 4, 300 * 1024)?;
         }
-        self.commit_last_operation();
+        self.make_durable();
         if self.faults.lacks_seals {
             layout::remove_seals(&self.disk);
         }
@@ -102,7 +102,7 @@ impl Node<'_> {
     }
 
     /// Makes the last operation durable, so that no crash can undo it.
-    fn commit_last_operation(&mut self) {
+    fn make_durable(&mut self) {
         self.disk.settle();
         self.run.history.before_last_write = None;
     }
@@ -126,7 +126,7 @@ impl Node<'_> {
         };
         let recovered = store.recover().expect("the store is open");
         self.run.history.check_start(&recovered);
-        self.commit_last_operation();
+        self.make_durable();
         self.run.history.life.take_saved();
         self.run.marks.add(Mark::StartedWithDamage, recovered.logs.damage().is_some().into());
         Some(store)
@@ -142,7 +142,7 @@ impl Node<'_> {
             self.run.history.append(store, 1, newest_content.len())?;
         }
         for _ in 0..self.run.rng.below(40) {
-            self.commit_last_operation();
+            self.make_durable();
             let segments_before = layout::file_names(&self.disk, "log-");
             match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
@@ -213,7 +213,7 @@ impl Node<'_> {
         self.run
             .print_event(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
         let is_repaired = matches!(result, UpkeepResult::Repaired(1..));
-        assert!(!is_repaired || !self.faults.files.is_empty(), "an intact store repairs a batch");
+        assert!(!is_repaired || !self.faults.faults_by_file.is_empty(), "an intact store repairs a batch");
         Ok(())
     }
 
@@ -252,7 +252,7 @@ impl Node<'_> {
             store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if report.wants_snapshot {
-            self.commit_last_operation();
+            self.make_durable();
             self.run.history.install_snapshot(store, 100)?;
         }
         Ok(report.ends_pass)
@@ -263,10 +263,10 @@ impl Node<'_> {
         if self.faults.worst_severity > Severity::Records {
             return;
         }
-        let intact_state = self.disk.disk_faults();
-        let mut failing_state = intact_state;
-        failing_state.is_unreadable = true;
-        self.disk.set_disk_faults(failing_state);
+        let original_faults = self.disk.disk_faults();
+        let mut unreadable_faults = original_faults;
+        unreadable_faults.is_unreadable = true;
+        self.disk.set_disk_faults(unreadable_faults);
         for _ in 0..8 {
             let Ok(UpkeepResult::Scrubbed(report)) = store.upkeep(&Upkeep::Scrub) else {
                 panic!("a failed read stops the scrub")
@@ -276,7 +276,7 @@ impl Node<'_> {
                 "a failed read counts as damage"
             );
         }
-        self.disk.set_disk_faults(intact_state);
+        self.disk.set_disk_faults(original_faults);
     }
 
     /// Repairs everything, after which the earlier damage explains no error.
@@ -289,7 +289,7 @@ impl Node<'_> {
         for _ in 0..SCRUB_PASSES {
             self.finish_scrub_pass(store)?;
             while store.tidy()? {}
-            self.commit_last_operation();
+            self.make_durable();
         }
         self.run.history.life.check_records(store);
         if self.faults.worst_severity <= Severity::Store {
@@ -303,7 +303,7 @@ impl Node<'_> {
 
     fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
         self.run.history.install_snapshot(store, 0)?;
-        self.commit_last_operation();
+        self.make_durable();
         self.damage(store)?;
         offline::back_up(self.run, &self.disk, &self.faults);
         Ok(())

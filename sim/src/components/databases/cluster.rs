@@ -22,7 +22,7 @@ use rivven_cluster::wire::codec;
 use super::disk::Disk;
 use super::host::Host;
 use super::marks::Mark;
-use super::rows::command;
+use super::rows::random_command;
 use super::table::UNREADABLE;
 use crate::components::MarkCounts;
 use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
@@ -46,13 +46,13 @@ pub(super) struct Cluster {
     /// Percentage of the messages of transfers that meet a fault.
     pub(super) fault_percent: u64,
     /// The step that the world takes in the middle of a slow read. `None` if all jobs are fast.
-    pub(super) on_read: Option<fn(&mut Cluster)>,
+    pub(super) step_during_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) slow_reader: Option<NodeId>,
     /// An earlier disk of some node.
     pub(super) stale_disk: Disk,
     /// Earlier messages of transfers, by the `length` of their parcels, which encodes their kind.
-    sent_payloads: SortedMap<u64, Vec<Bytes>>,
+    payloads_by_kind: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
     served_indexes: SortedMap<NodeId, LogIndex>,
     verbose: bool,
@@ -66,10 +66,10 @@ impl Cluster {
             hosts: SortedMap::new(),
             processes: Processes::new(),
             fault_percent: 0,
-            on_read: None,
+            step_during_read: None,
             slow_reader: None,
             stale_disk: Disk::default(),
-            sent_payloads: SortedMap::new(),
+            payloads_by_kind: SortedMap::new(),
             served_indexes: SortedMap::new(),
             verbose,
         }
@@ -88,7 +88,7 @@ impl Cluster {
     pub(super) fn heal(&mut self) {
         self.print_event(format_args!("all faults end"));
         self.fault_percent = 0;
-        self.on_read = None;
+        self.step_during_read = None;
         let mut last_index = LogIndex::default();
         for host in self.hosts.values_mut() {
             host.is_isolated = false;
@@ -162,7 +162,7 @@ impl Cluster {
     pub(super) fn write(&mut self, count: u64, bytes_max: u64) {
         for id in self.processes.leaders() {
             for number in 0..count {
-                let command = command(&mut self.rng, bytes_max);
+                let command = random_command(&mut self.rng, bytes_max);
                 // The commands arrive in bursts of eight.
                 let delay_millis = number / 8 * 100;
                 self.send_request(id, delay_millis, Request::Propose(Proposal::Command(command)));
@@ -200,7 +200,7 @@ impl Cluster {
     fn run_slowly(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
         let step_count = self.rng.between(1, 10);
-        self.on_read = None;
+        self.step_during_read = None;
         self.slow_reader = Some(id);
         let placeholder = Cluster::new(self.rng.clone(), self.verbose);
         let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
@@ -219,7 +219,7 @@ impl Cluster {
         disk.state().on_read = None;
         let (cluster, result_of_steps) = &mut *lock(&shared);
         core::mem::swap(self, cluster);
-        self.on_read = Some(step);
+        self.step_during_read = Some(step);
         self.slow_reader = None;
         if let Err(violation) = result_of_steps {
             panic!("{violation}");
@@ -240,7 +240,7 @@ impl Cluster {
         if let Message::Transfer(SnapshotMessage::Part { parcel, bytes, .. }) = &mut message
             && parcel.at == Position::default()
         {
-            let earlier_payloads = self.sent_payloads.entry(parcel.length).or_default();
+            let earlier_payloads = self.payloads_by_kind.entry(parcel.length).or_default();
             earlier_payloads.push(bytes.clone());
             let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
             if self.rng.chance(self.fault_percent, 100) {
@@ -310,7 +310,7 @@ impl Driver for Cluster {
         match output {
             NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
             NodeOutput::Job(job) => {
-                let is_stalled = self.on_read.is_some() && self.rng.chance(1, 4000);
+                let is_stalled = self.step_during_read.is_some() && self.rng.chance(1, 4000);
                 let delay_millis = if is_stalled { STALL_MILLIS } else { self.rng.between(1, 11) };
                 self.schedule(id, delay_millis, Work::Job(job));
             }
@@ -328,7 +328,7 @@ impl Driver for Cluster {
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
         // A receiver measures its old rows under the lock of its database. A slow read there would deadlock this thread.
         let may_lock = self.processes.node(id).lacks_state();
-        let Some(step) = self.on_read else { return job.run() };
+        let Some(step) = self.step_during_read else { return job.run() };
         if let Some(observed) = job.observe()
             && observed.uses_copy()
             && self.rng.chance(1, 200)

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
 use super::operator;
-use super::rows::command;
+use super::rows::random_command;
 use super::table::History;
 use crate::components::driver::three_node_ids;
 use crate::kit::runtime::choice::{below, pick};
@@ -60,12 +60,12 @@ pub(super) fn step(cluster: &mut Cluster) {
         .iter()
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
-    let preferred_node = match fetching_node.or(cluster.slow_reader) {
+    let vulnerable_node = match fetching_node.or(cluster.slow_reader) {
         Some(id) if cluster.rng.chance(3, 4) => Some(id),
         _ => None,
     };
     let any_node = *pick(&mut cluster.rng, &three_node_ids());
-    let id = preferred_node.unwrap_or(any_node);
+    let id = vulnerable_node.unwrap_or(any_node);
     let steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     // An isolated node falls behind, and then needs a transfer.
@@ -237,7 +237,7 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
             stored.restore(&snapshot).expect("it is its own");
         }
         let context = Context::new(LogIndex::new(index), 1);
-        let command = command(rng, 100);
+        let command = random_command(rng, 100);
         assert_eq!(stored.waits_for(&command), None);
         let is_applied = if index > 1 && rng.chance(1, 8) {
             stored.tamper(&context, &command)

@@ -23,7 +23,7 @@ use rivven_cluster::wire::codec;
 use super::disk::{Disk, Tables};
 use super::host::Host;
 use super::marks::Mark;
-use super::rows::{Summary, command};
+use super::rows::{Summary, random_command};
 use super::table::History;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
@@ -31,8 +31,8 @@ use crate::kit::runtime::choice::{below, pick};
 /// Works on a [fork](Host::fork) of a host.
 pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
-        0 | 1 => return import(host, rng, marks),
-        2 => return reset(host, rng),
+        0 | 1 => return check_import(host, rng, marks),
+        2 => return check_restore_empties_database(host, rng),
         _ => {}
     }
     // Sync the tables, so that all forks begin with the same disk.
@@ -40,8 +40,8 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     host.disk.state().replace(tables);
     let mut survivor = host.fork(rng);
     let durable = host.durable();
-    let wall = WallSeconds(*pick(rng, &[0, 1_000_000]));
-    survivor.write(&durable.survive_at(host.id, wall).expect("it is a member").batch);
+    let wall_clock = WallSeconds(*pick(rng, &[0, 1_000_000]));
+    survivor.write(&durable.survive_at(host.id, wall_clock).expect("it is a member").batch);
     let mut interrupted_survivor = survivor.fork(rng);
     let recovery_result = recover(&mut survivor, rng, marks);
     if let Err(error) = verify_database(&durable, &mut host.open().expect("it has been open")) {
@@ -63,20 +63,24 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     let repeated_result = recover(&mut interrupted_survivor.fork(rng), rng, marks);
     assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
-    let mut stored = host.open().expect("it has been open");
-    let backup = back_up(&mut host, &mut stored);
-    let mut target = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
-    target.history = host.history;
-    restore(&mut target, &backup, rng);
-    assert_eq!(recover(&mut target, rng, marks), Ok(expected_summary), "a restore differs from a recovery");
+    let mut database = host.open().expect("it has been open");
+    let backup = back_up(&mut host, &mut database);
+    let mut restored_host = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
+    restored_host.history = host.history;
+    restore(&mut restored_host, &backup, rng);
+    assert_eq!(
+        recover(&mut restored_host, rng, marks),
+        Ok(expected_summary),
+        "a restore differs from a recovery"
+    );
     marks.add(Mark::Restored, 1);
     if rng.chance(1, 4) {
-        lose_database(target, rng);
+        check_start_needs_database(restored_host, rng);
     }
 }
 
 /// Lets a survivor make its first write. As the only voter, it must then start with its database, and not without.
-fn lose_database(mut host: Host, rng: &mut Stream) {
+fn check_start_needs_database(mut host: Host, rng: &mut Stream) {
     let mut node = host.start(rng, Instant::ORIGIN).expect("it has started before");
     while let Some(output) = node.poll() {
         if let Output::Write(batch) = output {
@@ -124,8 +128,8 @@ fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
 
 /// Restores a backup. The first attempt may meet a fault, and the operator then repeats it.
 fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
-    let is_queried = rng.chance(1, 4);
-    if is_queried {
+    let restores_during_query = rng.chance(1, 4);
+    if restores_during_query {
         host.disk = Disk::default();
     }
     let mut first_attempt = host.clone();
@@ -143,7 +147,7 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
         }
         _ => {}
     }
-    let first_result = if is_queried {
+    let first_result = if restores_during_query {
         restore_during_query(&first_attempt, backup)
     } else {
         try_restore(&first_attempt, backup)
@@ -162,13 +166,13 @@ fn try_restore(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError>
 
 /// Restores a backup in the middle of a query. The database must be new.
 fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
-    let mut stored = host.open()?;
+    let mut database = host.open()?;
     let owner = host.owner();
-    let copy = backup.to_vec();
-    let query = stored.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
+    let owned_backup = backup.to_vec();
+    let query = database.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
     let (sender, result) = mpsc::channel();
     host.disk.state().on_read = Some(Box::new(move || {
-        sender.send(restore_into(&mut stored, &owner, &copy)).expect("the operator waits");
+        sender.send(restore_into(&mut database, &owner, &owned_backup)).expect("the operator waits");
     }));
     let empty_chain = 0_u64;
     assert_eq!(query.write(), codec::encode(&Some(empty_chain)), "a restore changes an open view");
@@ -186,7 +190,7 @@ fn restore_into(
 }
 
 /// Restores the backup of a cluster that has had only the key-value store, which must empty the database.
-fn reset(mut host: Host, rng: &mut Stream) {
+fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     let mut previous_machine = run_alone(&mut host, KeyValue::default(), rng);
     let backup = back_up(&mut host, &mut previous_machine);
     host.version_max += 1;
@@ -201,7 +205,7 @@ fn reset(mut host: Host, rng: &mut Stream) {
 }
 
 /// Restores the backup of a state in memory into the database of the host.
-fn import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
+fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let initial_machine = host.in_memory();
     let mut previous_machine = run_alone(&mut host, initial_machine, rng);
     let backup = back_up(&mut host, &mut previous_machine);
@@ -233,7 +237,7 @@ fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Str
     for number in 1..rng.between(20, 50) {
         now = now + Duration::from_millis(200);
         node.handle_timeout(now);
-        let request = Request::Propose(Proposal::Command(command(rng, 100)));
+        let request = Request::Propose(Proposal::Command(random_command(rng, 100)));
         let mut inputs =
             VecDeque::from([Input::Request { id: RequestId::new(number), from: Caller::Operator, request }]);
         while let Some(input) = inputs.pop_front() {

@@ -21,7 +21,7 @@ const KEY_END: u8 = 60;
 const TIMED_KEY_END: u8 = 4;
 
 /// Draws a command. It becomes the value of the row that its first byte selects.
-pub(super) fn command(rng: &mut Stream, bytes_max: u64) -> Bytes {
+pub(super) fn random_command(rng: &mut Stream, bytes_max: u64) -> Bytes {
     let mut command = rng.draw().to_le_bytes().to_vec();
     command.resize(command.len() + to_usize(rng.below(bytes_max)), 1);
     command.into()

@@ -26,7 +26,7 @@ pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
 /// Size of a disk that no run fills, in segments.
 const LARGE_DISK_SEGMENTS: u64 = 1000;
 /// Time that a message, a task of a store or a job takes.
-const TICK: Duration = Duration::from_millis(5);
+const LATENCY: Duration = Duration::from_millis(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a fenced node is evacuated.
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
@@ -60,14 +60,14 @@ impl Cluster {
             } else {
                 *pick(&mut rng, &[9, 12, 20, LARGE_DISK_SEGMENTS])
             };
-            let capacity = segment_count * SEGMENT_BYTES;
+            let capacity_bytes = segment_count * SEGMENT_BYTES;
             let folder = SimFolder::default();
-            folder.limit(Some(capacity));
+            folder.limit(Some(capacity_bytes));
             let rack = if rack_count == 0 { None } else { Some(format!("rack{}", number % rack_count)) };
             if verbose {
                 println!("node {number} is in {rack:?}, and has room for {segment_count} segments");
             }
-            hosts.insert(node_id(number), Host { rack, capacity_bytes: capacity, folder, store: None });
+            hosts.insert(node_id(number), Host { rack, capacity_bytes, folder, store: None });
         }
         Cluster {
             rng,
@@ -101,7 +101,7 @@ impl Cluster {
             return;
         }
         self.print_event(format_args!("node {node} starts"));
-        self.checker.down_nodes.remove(&node);
+        self.checker.long_down_nodes.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
@@ -184,11 +184,11 @@ impl Driver for Cluster {
                 if let Some(to) = self.recipient(&to)
                     && !is_cut(to)
                 {
-                    self.processes.schedule(to, TICK, Work::Input(NodeInput::message(node, message)));
+                    self.processes.schedule(to, LATENCY, Work::Input(NodeInput::message(node, message)));
                 }
             }
-            NodeOutput::Store(task) => self.processes.schedule(node, TICK, Work::Task(task)),
-            NodeOutput::Job(job) => self.processes.schedule(node, TICK, Work::Job(job)),
+            NodeOutput::Store(task) => self.processes.schedule(node, LATENCY, Work::Task(task)),
+            NodeOutput::Job(job) => self.processes.schedule(node, LATENCY, Work::Job(job)),
             NodeOutput::Reply { id, reply } => {
                 self.replies.insert(id, reply.into());
             }

@@ -48,8 +48,8 @@ pub(super) fn operate(cluster: &mut Cluster) {
             4 => stop_rack(cluster, node),
             5 => cluster.stop(node),
             6 | 7 => start_all(cluster),
-            8 => change_factor(cluster),
-            9 => drain(cluster, node),
+            8 => change_replication_factor(cluster),
+            9 => toggle_draining(cluster, node),
             10 => {
                 let sender = random_node(cluster);
                 cluster.print_event(format_args!("no records pass from node {sender} to node {node}"));
@@ -136,7 +136,7 @@ fn imitate_restore(cluster: &mut Cluster) {
     let assignments = vec![vec![cluster.nodes()[0]]; 6];
     propose(cluster, Command::CreateTopic { spec, assignments });
     let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
-    fill(cluster, topic);
+    fill_topic(cluster, topic);
     let version = 1;
     send_to_leader(cluster, Request::set_replication_factor(topic, version, 3));
     let raise_min_in_sync = Command::ConfigureTopic {
@@ -148,10 +148,10 @@ fn imitate_restore(cluster: &mut Cluster) {
     };
     propose(cluster, raise_min_in_sync);
     // An empty record checks that the move blocks no write.
-    write_to(cluster, PartitionId { topic, number: 0 }, 0);
+    write_record(cluster, PartitionId { topic, number: 0 }, 0);
 }
 
-fn change_factor(cluster: &mut Cluster) {
+fn change_replication_factor(cluster: &mut Cluster) {
     let Some(topic) = random_topic(cluster) else { return };
     let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
     let replication_factor = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
@@ -161,12 +161,12 @@ fn change_factor(cluster: &mut Cluster) {
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
         let mut down_nodes = cluster.nodes();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
-        cluster.checker.down_nodes.extend(down_nodes);
+        cluster.checker.long_down_nodes.extend(down_nodes);
     }
     send_to_leader(cluster, Request::set_replication_factor(topic, version, replication_factor));
 }
 
-fn drain(cluster: &mut Cluster, node: NodeId) {
+fn toggle_draining(cluster: &mut Cluster, node: NodeId) {
     let record = cluster.metadata().node(node).expect("all nodes have registered");
     let command = Command::SetDraining { node, seen: record.changed, is_draining: !record.is_draining };
     propose(cluster, command);
@@ -185,34 +185,34 @@ fn rebalance_or_delete(cluster: &mut Cluster) {
 
 fn produce(cluster: &mut Cluster) {
     if let Some(topic) = random_topic(cluster) {
-        fill(cluster, topic);
+        fill_topic(cluster, topic);
     }
 }
 
 /// Writes about one or two segments to each partition of a topic, as far as they accept records.
-fn fill(cluster: &mut Cluster, topic: TopicId) {
+fn fill_topic(cluster: &mut Cluster, topic: TopicId) {
     let partition_count = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
     let bytes = cluster.rng.between(2000, 8000);
     cluster.print_event(format_args!("topic {topic} gets records of {bytes} bytes"));
     for number in 0..saturating_u32(partition_count) {
         for _ in 0..16 {
-            let is_acknowledged = write_to(cluster, PartitionId { topic, number }, bytes);
+            let is_acknowledged = write_record(cluster, PartitionId { topic, number }, bytes);
             if !is_acknowledged {
                 break;
             }
         }
     }
     cluster.run_for(PROPAGATION_DELAY);
-    cluster.checker.is_quiet = true;
+    cluster.checker.controller_knows_all_records = true;
 }
 
 /// Produces one record. Returns whether it was acknowledged.
-fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
+fn write_record(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
     let Some(leader) = cluster.metadata().partition(partition).and_then(|record| record.leader) else {
         return false;
     };
     let Some(process) = cluster.processes.running.get(&leader) else { return false };
-    let view = process
+    let leader_view = process
         .machine
         .replicas()
         .and_then(|replicas| replicas.replica(partition))
@@ -231,7 +231,7 @@ fn write_to(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
     }
     let lacks_replicas =
         matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
-    let is_blocked_by_move = lacks_replicas && view.as_ref().is_some_and(has_original_isr);
+    let is_blocked_by_move = lacks_replicas && leader_view.as_ref().is_some_and(has_original_isr);
     assert!(!is_blocked_by_move, "a move blocks the writes to {partition}");
     false
 }
@@ -261,8 +261,8 @@ fn settle(cluster: &mut Cluster) {
         }
     }
     let has_unlimited_space = |_, _| true;
-    let is_short = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
-    cluster.checker.marks.add(Mark::LeftShort, is_short.into());
+    let lacks_space_for_placement = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
+    cluster.checker.marks.add(Mark::LeftShort, lacks_space_for_placement.into());
     check_records(cluster);
 }
 
@@ -292,8 +292,9 @@ fn unfinished_work(cluster: &Cluster) -> Option<String> {
 
 /// Checks that a partition clearly fits on a node, beside the records that it has.
 fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
-    let size = |id| cluster.checker.produced_bytes.get(&id).copied().unwrap_or(0);
-    let record_bytes = size(id) + cluster.metadata().partitions_of(node).map(size).sum::<u64>();
+    let produced_bytes = |id| cluster.checker.produced_bytes.get(&id).copied().unwrap_or(0);
+    let record_bytes =
+        produced_bytes(id) + cluster.metadata().partitions_of(node).map(produced_bytes).sum::<u64>();
     let needed_bytes = record_bytes + record_bytes / 2 + OVERHEAD_SEGMENTS * SEGMENT_BYTES;
     needed_bytes <= cluster.hosts[&node].capacity_bytes
 }

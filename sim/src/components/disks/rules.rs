@@ -25,9 +25,9 @@ pub(super) struct Checker {
     /// Nodes whose disks only moves can fill: each was in sync when a move to it began, and no record was produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
-    pub(super) down_nodes: BTreeSet<NodeId>,
+    pub(super) long_down_nodes: BTreeSet<NodeId>,
     /// Whether the last record is so old that the controller knows of it.
-    pub(super) is_quiet: bool,
+    pub(super) controller_knows_all_records: bool,
 }
 
 impl Checker {
@@ -58,7 +58,7 @@ impl Checker {
         let drops_in_sync_replica =
             before.reassignment.is_none() && after.replicas.len() < before.in_sync.len();
         if drops_in_sync_replica {
-            let kept_down_node = after.replicas.iter().find(|node| self.down_nodes.contains(node));
+            let kept_down_node = after.replicas.iter().find(|node| self.long_down_nodes.contains(node));
             assert_eq!(
                 kept_down_node, None,
                 "a partition has dropped a replica in favor of a node that is down"
@@ -78,7 +78,7 @@ impl Checker {
             );
         }
         for node in after.adding().filter(|node| !before.replicas.contains(node)) {
-            if self.is_quiet && !self.is_catching_up(node) {
+            if self.controller_knows_all_records && !self.is_catching_up(node) {
                 self.filled_only_by_moves.insert(node);
             }
         }
@@ -101,7 +101,7 @@ impl Checker {
     /// Counts a batch that is being produced.
     pub(super) fn count_produced(&mut self, id: PartitionId, bytes: u64) {
         *self.produced_bytes.entry(id).or_default() += bytes;
-        self.is_quiet = false;
+        self.controller_knows_all_records = false;
         self.filled_only_by_moves.clear();
     }
 

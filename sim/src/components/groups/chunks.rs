@@ -31,10 +31,10 @@ impl World {
                     self.repeatable_records.insert(value);
                 }
             }
-            member.group.finish_before(self.instant(), end_offset);
+            member.group.finish_before(self.now(), end_offset);
         } else {
             let changes = self.random_commit(values, injects_faults);
-            member.group.commit_before(self.instant(), end_offset, changes);
+            member.group.commit_before(self.now(), end_offset, changes);
             let awaits_commit = self.rng.chance(1, 2);
             if awaits_commit {
                 return;
@@ -42,7 +42,7 @@ impl World {
             self.mark(Mark::CommitNotAwaited);
         }
         if member.is_leaving {
-            member.group.handle(self.instant(), GroupInput::Leave);
+            member.group.handle(self.now(), GroupInput::Leave);
         }
         member.group.put_back();
         member.is_working = false;

@@ -25,17 +25,17 @@ impl Member {
 }
 
 impl World {
-    pub(super) fn instant(&self) -> Instant {
+    pub(super) fn now(&self) -> Instant {
         Instant::ORIGIN + Duration::from_millis(self.now_millis)
     }
 
     pub(super) fn join(&mut self) {
-        let session = self.next_entry(None).index;
+        let session = self.next_entry_context(None).index;
         let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
         let hand_over_within = Duration::from_millis(HAND_OVER_MILLIS);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
-        let group = Group::join(self.keys.clone(), session, settings, partition_count, self.instant());
+        let group = Group::join(self.keys.clone(), session, settings, partition_count, self.now());
         let readers = SortedMap::new();
         self.members.insert(
             session,
@@ -110,7 +110,7 @@ impl World {
 
     /// Returns whether the member is still running.
     fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
-        let now = self.instant();
+        let now = self.now();
         if self.now_millis < member.paused_until_millis {
             self.queue.push(member.paused_until_millis, (session, event));
             return true;
@@ -173,7 +173,7 @@ impl World {
                 GroupOutput::Committed(_) => {
                     member.group.put_back();
                     member.is_working = false;
-                    member.group.handle(self.instant(), GroupInput::Finished);
+                    member.group.handle(self.now(), GroupInput::Finished);
                 }
                 GroupOutput::Ended(result) => {
                     assert!(!member.reads_any_partition(), "a member reads after its end");
@@ -194,7 +194,7 @@ impl World {
             return;
         }
         if member.is_leaving {
-            member.group.handle(self.instant(), GroupInput::Leave);
+            member.group.handle(self.now(), GroupInput::Leave);
             assert!(!member.reads_any_partition(), "a member reads while it leaves");
             return;
         }
@@ -229,7 +229,7 @@ impl World {
             assert!(self.has_failures, "a partition was given up before its records were finished");
             self.mark(Mark::SlowApplicationRevoked);
         } else if self.commits_results {
-            member.group.handle(self.instant(), GroupInput::Commit(results_transaction(values)));
+            member.group.handle(self.now(), GroupInput::Commit(results_transaction(values)));
             return;
         } else {
             for value in values {
@@ -238,7 +238,7 @@ impl World {
             }
         }
         member.is_working = false;
-        member.group.handle(self.instant(), GroupInput::Finished);
+        member.group.handle(self.now(), GroupInput::Finished);
     }
 
     fn read(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {

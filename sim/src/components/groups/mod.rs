@@ -68,13 +68,13 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         works_in_chunks: Seed::new(seed).stream("pieces", 0).chance(1, 5),
         rng,
         queue: Queue::default(),
-        map: KeyValue::default(),
+        store: KeyValue::default(),
         last_index: LogIndex::new(1),
         live_sessions: BTreeSet::new(),
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
         partitions: (0..saturating_u32(partition_count))
-            .map(|number| (number, Partition::default()))
+            .store(|number| (number, Partition::default()))
             .collect(),
         members: SortedMap::new(),
         processed_records: BTreeSet::new(),
@@ -95,7 +95,7 @@ struct World {
     works_in_chunks: bool,
     /// Scheduled events, each with the session of its member.
     queue: Queue<(LogIndex, Event)>,
-    map: KeyValue,
+    store: KeyValue,
     /// Index of the last entry that the store has applied.
     last_index: LogIndex,
     /// Sessions that have not ended. A session can outlive its member, or end before it.
@@ -255,7 +255,7 @@ impl World {
         self.queue.push(self.now_millis + self.rng.between(1, delay_max), (session, event));
     }
 
-    fn next_entry(&mut self, session: Option<LogIndex>) -> Context {
+    fn next_entry_context(&mut self, session: Option<LogIndex>) -> Context {
         self.last_index = self.last_index.next();
         let mut context = Context::new(self.last_index, kv::SYSTEM_KEYS);
         context.session = session;
@@ -263,14 +263,14 @@ impl World {
     }
 
     fn end_session(&mut self, session: LogIndex) {
-        let context = self.next_entry(None);
+        let context = self.next_entry_context(None);
         self.live_sessions.remove(&session);
-        self.map.session_ended(&context, session);
+        self.store.session_ended(&context, session);
     }
 
     fn transact(&mut self, session: Option<LogIndex>, transaction: &Transaction) -> Transacted {
-        let context = self.next_entry(session);
-        let transacted: Transacted = decode(&self.map.apply_in(&context, &transaction.encode()));
+        let context = self.next_entry_context(session);
+        let transacted: Transacted = decode(&self.store.apply_in(&context, &transaction.encode()));
         if !transacted.is_met {
             self.mark(Mark::TransactionRejected);
             return transacted;
@@ -294,7 +294,7 @@ impl World {
     }
 
     fn query<T: DeserializeOwned>(&self, query: &Query) -> T {
-        decode(&self.map.query(&query.encode()))
+        decode(&self.store.query(&query.encode()))
     }
 
     /// Returns the members that the store lists.

@@ -18,11 +18,11 @@ use rivven_cluster::{Client, Consumer, GroupConsumer, PartitionManager, Producer
 use crate::cluster::app::ledger::{Ledger, Query};
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::components::MarkCounts;
-use crate::components::links::cluster::{Cluster, TOPIC, manager};
+use crate::components::links::cluster::{Cluster, TOPIC, open_manager};
 use crate::components::wire::{Wire, run_paused};
 use crate::kit::runtime::choice::pick;
 
-const RECORDS: u64 = 3;
+const RECORD_COUNT: u64 = 3;
 const GROUP: &str = "team/readers";
 
 pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
@@ -33,7 +33,7 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     run_paused(seed, async {
         let mut cluster = Cluster::start(Wire::new(100, Duration::ZERO, Duration::ZERO, seed), None).await;
         let client = cluster.far_client();
-        let partition_manager = manager(client.clone()).await;
+        let partition_manager = open_manager(client.clone()).await;
         let topic =
             partition_manager.create_topic(NewTopic::new(TOPIC, 1)).await.expect("a topic is created");
         let partition_count = *pick(rng, &[1, 2]);
@@ -44,7 +44,7 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
             "only an identical topic can be created twice"
         );
         let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
-        for _ in 0..RECORDS {
+        for _ in 0..RECORD_COUNT {
             producer.send(Record::default()).await.expect("a record is written");
         }
         let mut member = consume_in_group(rng, &partition_manager).await;
@@ -93,14 +93,14 @@ async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionMan
             member.commit().await.expect("a position is committed");
         }
     }
-    assert_eq!(end.value(), RECORDS, "a member has stopped before the end");
+    assert_eq!(end.value(), RECORD_COUNT, "a member has stopped before the end");
     member.commit().await.expect("a position is committed");
     member
 }
 
 /// Deletes with a consumer that has resumed at a position, and has not validated it yet.
 async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) {
-    let offset = Offset::new(rng.below(RECORDS));
+    let offset = Offset::new(rng.below(RECORD_COUNT));
     let found_position = GroupPositions::new(Arc::clone(partition_manager), GROUP, TOPIC)
         .find(0, StartAt::Offset(offset))
         .await;

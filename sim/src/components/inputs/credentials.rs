@@ -34,16 +34,19 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 
     // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
-    let has_old = rng.chance(1, 2);
-    let holders =
-        if has_old { vec![&latest_credentials, &old_credentials] } else { vec![&latest_credentials] };
-    for holder in holders {
+    let includes_old_credentials = rng.chance(1, 2);
+    let credentials_to_write = if includes_old_credentials {
+        vec![&latest_credentials, &old_credentials]
+    } else {
+        vec![&latest_credentials]
+    };
+    for written_credentials in credentials_to_write {
         // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
         let (previous_content, mode) =
             *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
         fs::write(path("own.key"), previous_content).expect("a writable directory");
         fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
-        holder.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
+        written_credentials.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
         let actual_mode = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
         assert_eq!(actual_mode, if previous_content.is_empty() { 0o600 } else { mode }, "the mode of a key");
         files[CERTIFICATE_FILE].push(read_text("own.pem"));
@@ -62,15 +65,19 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
             .flat_map(|(_, sections)| sections);
         save_pem(rng, &path(name), sections.cloned().collect());
     }
-    let [ca_path, certificate, key_path] = names.map(path);
-    let result = Credentials::read(&ca_path, &certificate, &key_path);
+    let [ca_path, certificate_path, key_path] = names.map(path);
+    let result = Credentials::read(&ca_path, &certificate_path, &key_path);
     assert_eq!(result.is_ok(), is_sound, "wrong verdict on {names:?}: {result:?}");
     let Ok(read_credentials) = result else { return marks.add(Mark::CredentialsRefused, 1) };
     assert!(
         read_credentials == latest_credentials && read_credentials != old_credentials,
         "{names:?} were read as other credentials"
     );
-    assert_eq!(CertificateId::read(&certificate).is_err(), has_old, "an ID must name one certificate");
+    assert_eq!(
+        CertificateId::read(&certificate_path).is_err(),
+        includes_old_credentials,
+        "an ID must name one certificate"
+    );
 
     assert!(
         read_credentials
@@ -98,13 +105,13 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 
 /// Empties a file, marks the keys as encrypted, or puts an invalid character into the sections of a file.
 fn damage(rng: &mut Stream, files: &mut [Vec<String>; 3]) {
-    let (file, from, to) = match rng.below(3) {
+    let (file, original, replacement) = match rng.below(3) {
         0 => return files[below(rng, 3)].clear(),
         1 => (KEY_FILE, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
         _ => (below(rng, 3), "\n-----END", "!\n-----END"),
     };
     for section in &mut files[file] {
-        *section = section.replace(from, to);
+        *section = section.replace(original, replacement);
     }
 }
 

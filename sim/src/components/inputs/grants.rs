@@ -32,21 +32,25 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
     let access = *pick(rng, &[Access::Read, Access::Write]);
-    let is_granted =
-        |key: &str, owner| grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, owner));
-    let (key, owner) = *pick(rng, &KEYS);
+    let is_granted = |key: &str, lock_or_group| {
+        grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, lock_or_group))
+    };
+    let (key, lock_or_group) = *pick(rng, &KEYS);
     let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(rng, &[1, 1, 500])) };
-    let is_allowed = allows(&grants, access, Range::key(key.clone()));
-    assert_eq!(is_allowed, is_granted(&key, owner), "{access} of {key:?} with {grants:?}");
+    let is_allowed = authorizer_allows(&grants, access, Range::key(key.clone()));
+    assert_eq!(is_allowed, is_granted(&key, lock_or_group), "{access} of {key:?} with {grants:?}");
 
     let (start, range) = random_range(rng);
-    if allows(&grants, access, range.clone()) {
+    if authorizer_allows(&grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
-        for (key, owner) in KEYS {
+        for (key, lock_or_group) in KEYS {
             // Only a range that starts among the system keys sees them.
             let is_visible = is_system(start) || !is_system(key);
-            let is_reached = range.contains(key.as_bytes()) && is_visible;
-            assert!(!is_reached || is_granted(key, owner), "{grants:?} allow {access} of {key} in {range:?}");
+            let is_accessed = range.contains(key.as_bytes()) && is_visible;
+            assert!(
+                !is_accessed || is_granted(key, lock_or_group),
+                "{grants:?} allow {access} of {key} in {range:?}"
+            );
         }
     }
 }
@@ -70,21 +74,25 @@ fn random_key(rng: &mut Stream) -> &'static str {
 fn random_range(rng: &mut Stream) -> (&'static str, Range) {
     let start = random_key(rng);
     let end = random_key(rng);
-    let (start, range, contains): (_, _, &dyn Fn(&str) -> bool) = match rng.below(4) {
+    let (start, range, model_contains): (_, _, &dyn Fn(&str) -> bool) = match rng.below(4) {
         0 => (start, Range::key(start), &|key| key == start),
         1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
         2 => (start, Range::between(start, end), &|key| start <= key && key < end),
         _ => ("", Range::all(), &|_| true),
     };
-    let from = if rng.chance(1, 3) { random_key(rng) } else { "" };
-    let range = range.starting_at(from.into());
+    let resume_key = if rng.chance(1, 3) { random_key(rng) } else { "" };
+    let range = range.starting_at(resume_key.into());
     for (key, _) in KEYS {
-        assert_eq!(range.contains(key.as_bytes()), contains(key) && key >= from, "{key} in {range:?}");
+        assert_eq!(
+            range.contains(key.as_bytes()),
+            model_contains(key) && key >= resume_key,
+            "{key} in {range:?}"
+        );
     }
-    (start.max(from), range)
+    (start.max(resume_key), range)
 }
 
-fn allows(grants: &[Grant], access: Access, range: Range) -> bool {
+fn authorizer_allows(grants: &[Grant], access: Access, range: Range) -> bool {
     let caller = Caller::Client.into();
     let authorizer = KeyValue::default().authorizer();
     let permissions = Permissions::new(&caller, grants);
@@ -102,12 +110,12 @@ fn allows(grants: &[Grant], access: Access, range: Range) -> bool {
 }
 
 /// Returns whether a grant covers a key, either directly or through the lock or the group that owns the key.
-fn covers_key(grant: &Grant, key: &str, owner: Option<(Resource, &str)>) -> bool {
-    let is_direct = covers(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
-    is_direct || owner.is_some_and(|(resource, name)| covers(grant, resource, name))
+fn covers_key(grant: &Grant, key: &str, lock_or_group: Option<(Resource, &str)>) -> bool {
+    let is_direct = covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
+    is_direct || lock_or_group.is_some_and(|(resource, name)| covers_name(grant, resource, name))
 }
 
-fn covers(grant: &Grant, resource: Resource, name: &str) -> bool {
+fn covers_name(grant: &Grant, resource: Resource, name: &str) -> bool {
     let matches_name = if grant.is_exact { name == grant.prefix } else { name.starts_with(&grant.prefix) };
     grant.resource == resource && matches_name
 }

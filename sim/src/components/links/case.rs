@@ -7,7 +7,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::rng::Seed;
 
 /// Number of corners of the matrix: all combinations of a transfer, a partition count, a round trip and a bandwidth.
-pub const CORNERS: u64 = 36;
+pub const FIXED_CASES: u64 = 36;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
 
@@ -36,7 +36,7 @@ pub(super) enum Neighbor {
 pub struct Case {
     pub(super) transfer: Transfer,
     pub(super) partition_count: u32,
-    pub(super) mbits: u64,
+    pub(super) bandwidth_mbits: u64,
     pub(super) round_trip: Duration,
     pub(super) record_bytes: u64,
     /// Longest time for which a packet waits in the link's queue.
@@ -51,17 +51,17 @@ impl Case {
     #[must_use]
     pub fn of(seed: u64) -> Case {
         // Each digit of the corner's number, in a mixed radix, selects the value of one dimension.
-        let mut remaining_digits = to_usize(seed % CORNERS);
+        let mut remaining_digits = to_usize(seed % FIXED_CASES);
         let mut next_digit = |base| {
             let digit = remaining_digits % base;
             remaining_digits /= base;
             digit
         };
-        let corner = Case {
+        let fixed_case = Case {
             transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][next_digit(3)],
             partition_count: [1, 64][next_digit(2)],
             round_trip: Duration::from_millis([200, 2][next_digit(2)]),
-            mbits: [2, 20, 200][next_digit(3)],
+            bandwidth_mbits: [2, 20, 200][next_digit(3)],
             record_bytes: 1000,
             queue_delay_max: Duration::from_millis(50),
             neighbor: None,
@@ -72,20 +72,20 @@ impl Case {
         let record_bytes = 1000 << rng.below(7);
         let queue_delay_max = Duration::from_millis(10 << rng.below(10));
         let prefers_noisy_neighbor = rng.chance(1, 2);
-        let neighbor = match (corner.transfer, prefers_noisy_neighbor) {
+        let neighbor = match (fixed_case.transfer, prefers_noisy_neighbor) {
             (Transfer::CatchUp, _) => None,
-            (Transfer::Produce, true) if corner.partition_count == 1 => Some(Neighbor::Overloaded),
+            (Transfer::Produce, true) if fixed_case.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
-            (Transfer::Consume, true) if corner.mbits == 200 => Some(Neighbor::Stalled(400)),
+            (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 200 => Some(Neighbor::Stalled(400)),
             // One batch takes several seconds.
-            (Transfer::Consume, true) if corner.mbits == 2 => Some(Neighbor::Stalled(80)),
+            (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
         let has_diverged =
-            corner.transfer == Transfer::CatchUp && corner.partition_count == 1 && rng.chance(2, 3);
+            fixed_case.transfer == Transfer::CatchUp && fixed_case.partition_count == 1 && rng.chance(2, 3);
         let random_case =
-            Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..corner };
-        if seed <= CORNERS { corner } else { random_case }
+            Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..fixed_case };
+        if seed <= FIXED_CASES { fixed_case } else { random_case }
     }
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
@@ -100,7 +100,7 @@ impl Case {
 
     /// Returns the bandwidth of the link in bytes per millisecond.
     pub(super) fn bytes_per_milli(&self) -> u64 {
-        self.mbits * 125
+        self.bandwidth_mbits * 125
     }
 
     /// Returns the bytes of one full batch of each partition.
@@ -124,7 +124,7 @@ impl Case {
 
     /// Returns the time that this many bytes take on the link.
     pub(super) fn transmission_time(&self, bytes: u64) -> Duration {
-        Duration::from_micros(bytes * 8 / self.mbits)
+        Duration::from_micros(bytes * 8 / self.bandwidth_mbits)
     }
 }
 
@@ -133,7 +133,7 @@ impl fmt::Display for Case {
         let Case {
             transfer,
             partition_count: partitions,
-            mbits,
+            bandwidth_mbits: mbits,
             round_trip,
             record_bytes,
             queue_delay_max,

@@ -33,7 +33,7 @@ const FAR_CLIENT: u8 = 4;
 pub(super) const OVERLOADED_NODE: u8 = 2;
 const PORT: u16 = 9093;
 /// Interval at which a condition is checked.
-const TICK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(in crate::components) struct Cluster {
     pub(super) wire: Wire,
@@ -42,7 +42,7 @@ pub(in crate::components) struct Cluster {
     /// Number of sockets that were opened.
     socket_count: u16,
     nodes: SortedMap<u8, RaftNode>,
-    media: SortedMap<u8, Medium>,
+    disks: SortedMap<u8, Medium>,
 }
 
 pub(super) fn address(host: u8, port: u16) -> SocketAddr {
@@ -71,16 +71,16 @@ impl Cluster {
             overloaded_node,
             socket_count: 0,
             nodes: SortedMap::new(),
-            media: SortedMap::new(),
+            disks: SortedMap::new(),
         };
         for host in 1..=FAR_NODE {
             cluster.start_node(host).await;
         }
         cluster.nodes[&1].wait_ready().await.expect("the cluster forms");
-        let partition_manager = manager(cluster.near_client()).await;
+        let partition_manager = open_manager(cluster.near_client()).await;
         partition_manager.wait_for_nodes(FAR_NODE.into()).await;
         while partition_manager.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
         cluster
     }
@@ -100,8 +100,8 @@ impl Cluster {
         );
         config.partitioning = Some(Partitioning::default());
         let environment = self.environment(host, Some(PORT));
-        let own_client = self.environment(host, None);
-        let (storage, mut durable) = self.media.entry(host).or_default().open();
+        let client_socket = self.environment(host, None);
+        let (storage, mut durable) = self.disks.entry(host).or_default().open();
         // The overloaded node believes that it lacks more space than any deletion could free.
         let missing = (self.overloaded_node == Some(host)).then_some(u64::MAX);
         durable.logs = durable.logs.with_room(Room { missing, ..Room::default() });
@@ -113,8 +113,8 @@ impl Cluster {
             credentials(Caller::Node(id(host)), 0),
         );
         // The node may open only one further socket, which is that of its own client.
-        let own_client = Mutex::new(Some(own_client));
-        let open_socket = move |_| lock(&own_client).take().ok_or(io::ErrorKind::AddrInUse.into());
+        let client_socket = Mutex::new(Some(client_socket));
+        let open_socket = move |_| lock(&client_socket).take().ok_or(io::ErrorKind::AddrInUse.into());
         let operator = credentials(Caller::Operator, 0);
         let node = RaftNode::start_simulated(
             builder,
@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Makes a node the leader of the first partition without one, although it lacks records.
     pub(super) async fn elect_uncleanly(&mut self, host: u8) {
-        let partition_manager = manager(self.near_client()).await;
+        let partition_manager = open_manager(self.near_client()).await;
         let election_command = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let epoch = metadata.partition(partition)?.epoch;
@@ -178,7 +178,7 @@ impl Cluster {
                     return;
                 }
             }
-            sleep(TICK * 20).await;
+            sleep(POLL_INTERVAL * 20).await;
         }
     }
 
@@ -202,29 +202,32 @@ impl Cluster {
 
     /// Returns the number of records on the disk of a node.
     pub(super) fn records(&self, host: u8) -> u64 {
-        self.media[&host].records()
+        self.disks[&host].records()
     }
 
     /// Waits until the disk of a node has this many records.
     pub(super) async fn wait_for_records(&self, host: u8, count: u64) {
         while self.records(host) < count {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
     pub(super) async fn wait_for_all_leaders(&self, host: u8, partition_count: u32) -> u64 {
         let has_sent_records = |leader| {
-            self.media[&host].nonempty_partitions().into_iter().any(|number| leader_of(number) == leader)
+            self.disks[&host]
+                .nonempty_partitions()
+                .into_iter()
+                .any(|partition| leader_of(partition) == leader)
         };
         while !(0..partition_count).map(leader_of).all(has_sent_records) {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.records(host)
     }
 }
 
-pub(in crate::components) async fn manager(client: Client) -> Arc<PartitionManager> {
+pub(in crate::components) async fn open_manager(client: Client) -> Arc<PartitionManager> {
     Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
 }
 

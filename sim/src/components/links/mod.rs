@@ -45,9 +45,11 @@ use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::case::{CORNERS, Case};
+pub use self::case::{Case, FIXED_CASES};
 use self::case::{Neighbor, Transfer};
-use self::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, manager, propagate_panics};
+use self::cluster::{
+    Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, open_manager, propagate_panics,
+};
 use super::Outcome;
 use super::wire::{Wire, run_paused};
 use crate::kit::runtime::panics::caught;
@@ -59,24 +61,27 @@ const DIVERGED_RECORDS: u64 = 20;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Upper bound of [`Measured::sent`].
+/// Upper bound of [`Measurement::sent_percent`].
 const SENT_PERCENT_MAX: u64 = 120;
 
 /// What a transfer has achieved.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Measured {
+pub struct Measurement {
     /// Share of the link's bandwidth that the values have filled, in percent.
-    pub used: u64,
+    pub used_percent: u64,
     /// Bytes sent over the link in the direction of the records, in percent of the values.
-    pub sent: u64,
+    pub sent_percent: u64,
     /// Time of the slowest write to the key-value store.
     pub slowest_write: Duration,
 }
 
-impl fmt::Display for Measured {
+impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Measured { used, sent, slowest_write } = self;
-        write!(f, "{used}% of the link used, {sent}% of the payload sent, slowest write {slowest_write:?}")
+        let Measurement { used_percent, sent_percent, slowest_write } = self;
+        write!(
+            f,
+            "{used_percent}% of the link used, {sent_percent}% of the payload sent, slowest write {slowest_write:?}"
+        )
     }
 }
 
@@ -86,11 +91,12 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let case = Case::of(seed);
     let seed = Seed::new(seed);
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
-    let measured = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
-    let (is_ok, summary) = match measured {
-        Ok(Ok(measured)) => {
-            let is_efficient = measured.used >= case.used_percent_min() && measured.sent <= SENT_PERCENT_MAX;
-            (is_efficient, measured.to_string())
+    let measurement = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
+    let (is_ok, summary) = match measurement {
+        Ok(Ok(measurement)) => {
+            let is_efficient = measurement.used_percent >= case.used_percent_min()
+                && measurement.sent_percent <= SENT_PERCENT_MAX;
+            (is_efficient, measurement.to_string())
         }
         Ok(Err(_elapsed)) => (false, "the transfer does not end".to_owned()),
         Err(panic) => (false, panic),
@@ -102,14 +108,16 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { violation, ..Outcome::default() }
 }
 
-async fn run(case: Case, seed: Seed) -> Measured {
+async fn run(case: Case, seed: Seed) -> Measurement {
     let overloaded_node = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
-    let mut cluster =
-        Cluster::start(Wire::new(case.mbits, case.round_trip, case.queue_delay_max, seed), overloaded_node)
-            .await;
+    let mut cluster = Cluster::start(
+        Wire::new(case.bandwidth_mbits, case.round_trip, case.queue_delay_max, seed),
+        overloaded_node,
+    )
+    .await;
     cluster.create_topic(case.partition_count, case.transfer == Transfer::CatchUp).await;
     if case.has_diverged {
-        diverge(&mut cluster).await;
+        diverge_far_node(&mut cluster).await;
     } else if case.transfer == Transfer::CatchUp {
         cluster.stop(FAR_NODE).await;
     }
@@ -117,10 +125,10 @@ async fn run(case: Case, seed: Seed) -> Measured {
         neighbor.prepare(&mut cluster).await;
     }
     if case.transfer != Transfer::Produce {
-        produce(manager(cluster.near_client()).await, case).await;
+        produce(open_manager(cluster.near_client()).await, case).await;
     }
     let client = cluster.far_client();
-    let partition_manager = manager(client.clone()).await;
+    let partition_manager = open_manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let mut neighbors = match case.neighbor {
         Some(neighbor) => neighbor.start(&cluster, &partition_manager, case).await,
@@ -165,17 +173,21 @@ async fn run(case: Case, seed: Seed) -> Measured {
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
-        stall_commits(&mut cluster).await;
+        check_partial_batch_is_sent(&mut cluster).await;
     }
-    let used =
+    let used_percent =
         saturating_u64(case.transmission_time(remaining_bytes).as_micros() * 100 / elapsed.as_micros());
-    Measured { used, sent: (sent_bytes * 100).div_ceil(case.payload_bytes()), slowest_write }
+    Measurement {
+        used_percent,
+        sent_percent: (sent_bytes * 100).div_ceil(case.payload_bytes()),
+        slowest_write,
+    }
 }
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
-async fn diverge(cluster: &mut Cluster) {
+async fn diverge_far_node(cluster: &mut Cluster) {
     cluster.stop(1).await;
-    let partition_manager = manager(cluster.far_client()).await;
+    let partition_manager = open_manager(cluster.far_client()).await;
     let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
     for _ in 0..DIVERGED_RECORDS {
         producer.send(Record::default()).await.expect("the far node takes a record");
@@ -189,10 +201,10 @@ async fn diverge(cluster: &mut Cluster) {
 }
 
 /// Kills the follower, and checks that a partial batch follows a full one that cannot commit.
-async fn stall_commits(cluster: &mut Cluster) {
+async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     let settings =
         ProducerSettings { timeout: Duration::from_secs(4), batch_bytes: 100, ..ProducerSettings::default() };
-    let producer = Producer::new(manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
+    let producer = Producer::new(open_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the previous check may still be on their way.
     let mut records_before = 0;
@@ -232,8 +244,8 @@ async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
     let value = Bytes::from(vec![7; to_usize(case.record_bytes)]);
     let caller_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
         .clamp(1, case.records_per_partition());
-    for (caller, partition) in
-        (0..caller_count).flat_map(|caller| (0..case.partition_count).map(move |number| (caller, number)))
+    for (caller, partition) in (0..caller_count)
+        .flat_map(|caller| (0..case.partition_count).map(move |partition| (caller, partition)))
     {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
@@ -247,8 +259,8 @@ async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
 }
 
 async fn consume(partition_manager: Arc<PartitionManager>, case: Case) {
-    let read = |number| {
-        let mut consumer = Consumer::new(Arc::clone(&partition_manager), TOPIC, number, StartAt::Earliest);
+    let read = |partition| {
+        let mut consumer = Consumer::new(Arc::clone(&partition_manager), TOPIC, partition, StartAt::Earliest);
         async move {
             let mut next_offset = 0;
             while next_offset < case.records_per_partition() {

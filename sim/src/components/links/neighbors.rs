@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, manager};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_manager};
 use super::quiet;
 
 /// Number of partitions of a topic that accepts no records.
@@ -51,7 +51,9 @@ impl Neighbor {
             Neighbor::Stalled(partition_count) => {
                 cluster.create_with_replicas(NEIGHBOR_TOPIC, assignments(partition_count, &[1]), 1).await;
                 let bytes = to_usize(BACKLOG_BYTES / partition_count);
-                write_to_each(manager(cluster.near_client()).await, partition_count, bytes).join_all().await;
+                write_to_each(open_manager(cluster.near_client()).await, partition_count, bytes)
+                    .join_all()
+                    .await;
             }
         }
     }
@@ -112,11 +114,11 @@ fn write_to_each(
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, NEIGHBOR_TOPIC, settings));
     let value = Bytes::from(vec![7; bytes]);
-    let write = |number| {
+    let write = |partition| {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };
         async move {
-            producer.send_to(number, record).await.expect("a record is written or waits");
+            producer.send_to(partition, record).await.expect("a record is written or waits");
         }
     };
     (0..partition_count).map(write).collect()

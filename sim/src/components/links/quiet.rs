@@ -12,13 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
-use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, manager};
+use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, open_manager};
 use crate::components::wire::Wire;
 
 /// Starts the producers and consumers of the topic.
 pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
     let quiet = QuietTopic { case, wire: cluster.wire.clone() };
-    let near_manager = manager(cluster.near_client()).await;
+    let near_manager = open_manager(cluster.near_client()).await;
     let mut tasks = JoinSet::from_iter([quiet.clone().exchange_small_records(Arc::clone(&far_manager))]);
     if case.transfer == Transfer::Consume {
         tasks.spawn(quiet.clone().delete_in_backlog(Arc::clone(&far_manager)));
@@ -41,7 +41,7 @@ struct QuietTopic {
 
 impl QuietTopic {
     /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
-    fn sent_by_other_node(&self) -> u64 {
+    fn bytes_of_second_node(&self) -> u64 {
         self.wire.sent_bytes_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
     }
 
@@ -49,10 +49,10 @@ impl QuietTopic {
     /// record may also follow one more of its size, because a busy partition looks quiet while its own batches are all in flight.
     async fn assert_prompt(&self, action: &str, bytes: u64, call: impl Future<Output = ()>) {
         let started_at = Instant::now();
-        let sent_before = self.sent_by_other_node();
+        let sent_before = self.bytes_of_second_node();
         call.await;
         let elapsed = started_at.elapsed();
-        let other_bytes = self.sent_by_other_node() - sent_before;
+        let other_bytes = self.bytes_of_second_node() - sent_before;
         let transmission_time =
             self.case.transmission_time((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + other_bytes);
         let time_limit = Duration::from_millis(350) + self.case.round_trip * 3 + transmission_time;
@@ -80,8 +80,8 @@ impl QuietTopic {
         let mut consumer = Consumer::new(reader, NEIGHBOR_TOPIC, 1, StartAt::Offset(Offset::default()));
         timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
         for bytes in [100, BATCH_BYTES] {
-            let round_trip_call = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
-            self.assert_prompt("written and read", bytes, round_trip_call).await;
+            let write_and_read = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
+            self.assert_prompt("written and read", bytes, write_and_read).await;
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::case::Case;
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, manager, propagate_panics};
+use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, id, open_manager, propagate_panics};
 
 /// Interval between two records.
 const INTERVAL: Duration = Duration::from_millis(4);
@@ -23,7 +23,7 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may be deleted at once.
 pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
-    let partition_manager = manager(cluster.near_client()).await;
+    let partition_manager = open_manager(cluster.near_client()).await;
     // On a fast link, the node has its records before the controller has unfenced it.
     let is_active =
         |metadata: &Metadata| metadata.node(id(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active);

@@ -19,7 +19,7 @@ use crate::cluster::checkers::transactions::{Applied, Model, matches_model};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-const KEYS: [&str; 8] =
+const FIXED_KEYS: [&str; 8] =
     ["a", "a/1", "a/2", "b/a key that is longer than most", "rivven/a", "rivven/b", "s", "z"];
 /// Number of `Query::Held` in the wire format. Only the library can construct that variant.
 const HELD_QUERY_TAG: u8 = 4;
@@ -33,7 +33,7 @@ const EXACT_SCANS_LEVEL: u16 = 6;
 #[derive(Default)]
 pub(super) struct KeyValueChecker {
     /// The keys and values from which commands are drawn.
-    names: Vec<Bytes>,
+    keys: Vec<Bytes>,
     values: Vec<Bytes>,
     model: Model,
     /// Index at which a session last ended.
@@ -42,20 +42,20 @@ pub(super) struct KeyValueChecker {
 
 impl KeyValueChecker {
     pub(super) fn new(rng: &mut Stream) -> KeyValueChecker {
-        let mut names = Vec::from(KEYS.map(Bytes::from));
+        let mut keys = Vec::from(FIXED_KEYS.map(Bytes::from));
         let mut values = Vec::from(["", "1", "2"].map(Bytes::from));
         // One very long key or one large value reaches the limits on the size of a page.
         match rng.below(64) {
-            0 => names.push(vec![b'A'; kv::SCANNED_BYTES_MAX].into()),
+            0 => keys.push(vec![b'A'; kv::SCANNED_BYTES_MAX].into()),
             1 => values.push(vec![0; 4_200_000].into()),
             2..=5 => values.push(vec![0; 600_000].into()),
             _ => values.push(vec![0; 1100].into()),
         }
-        KeyValueChecker { names, values, ..KeyValueChecker::default() }
+        KeyValueChecker { keys, values, ..KeyValueChecker::default() }
     }
 
     pub(super) fn random_command(&self, rng: &mut Stream) -> Bytes {
-        let key = pick(rng, &self.names).clone();
+        let key = pick(rng, &self.keys).clone();
         let value = pick(rng, &self.values).clone();
         let mut transaction = match rng.below(40) {
             0..=7 => return Command::Put { key, value }.encode(),
@@ -73,7 +73,7 @@ impl KeyValueChecker {
     }
 
     fn random_operation(&self, rng: &mut Stream) -> Operation {
-        let key = pick(rng, &self.names).clone();
+        let key = pick(rng, &self.keys).clone();
         let value = pick(rng, &self.values).clone();
         match rng.below(8) {
             0 => Operation::Delete(random_range(rng)),
@@ -188,8 +188,8 @@ impl KeyValueChecker {
     /// Checks a watch of each key.
     pub(super) fn check_watches(&self, after: LogIndex, machine: &dyn StateMachine, marks: &mut MarkCounts) {
         if self.model.first.is_some_and(|history_start| history_start.at <= after) {
-            for name in KEYS {
-                self.check_watch(&Range::key(name), after, machine, marks);
+            for key in FIXED_KEYS {
+                self.check_watch(&Range::key(key), after, machine, marks);
             }
         }
     }
@@ -241,7 +241,7 @@ impl KeyValueChecker {
             self.model.covers(&scan.range, key) && page.next.as_ref().is_none_or(|next| *key < next)
         };
         let mut expected = SortedMap::new();
-        for key in self.names.iter().filter(is_in_page) {
+        for key in self.keys.iter().filter(is_in_page) {
             let is_visible =
                 |change: &&Change<Entry>| change.key == key && scan.at.is_none_or(|at| change.at <= at);
             if let Some(last_change) = self.model.changes.iter().rfind(is_visible)
@@ -272,11 +272,11 @@ fn decode_transaction(command: &[u8]) -> Option<Transaction> {
 }
 
 pub(super) fn random_range(rng: &mut Stream) -> Range {
-    let start = *pick(rng, &KEYS);
+    let start = *pick(rng, &FIXED_KEYS);
     match rng.below(4) {
         0 => Range::key(start),
         1 => Range::prefix(start),
-        2 => Range::between(start, *pick(rng, &KEYS)),
+        2 => Range::between(start, *pick(rng, &FIXED_KEYS)),
         _ => Range::all(),
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Session {
     /// The lowest sequence number above all that were used.
     pub(super) next_sequence: u64,
     /// The client has released the answers below this sequence number.
-    pub(super) oldest: u64,
+    pub(super) released_below: u64,
     /// Whether an operator or the client has ended the session.
     pub(super) is_ended: bool,
     /// Whether the table was full at a feature level that evicts sessions.
@@ -53,11 +53,11 @@ impl Session {
         marks: &mut MarkCounts,
     ) {
         let sequence = request.ticket.number;
-        self.oldest = self.oldest.max(request.ticket.oldest);
+        self.released_below = self.released_below.max(request.ticket.oldest);
         let is_live = self.is_live(now);
         let Applied::Answered { answer, is_new, .. } = applied else {
             // A session retains at least its last answer, until a client releases it.
-            let sequence_min = self.oldest.max(self.next_sequence.saturating_sub(1));
+            let sequence_min = self.released_below.max(self.next_sequence.saturating_sub(1));
             let is_valid = is_live && request.caller_info == self.owner && sequence >= sequence_min;
             assert!(!is_valid || self.may_be_evicted, "{request:?} was refused");
             // A retry whose answer is forgotten still renews the session.

@@ -119,7 +119,7 @@ impl World {
                 self.apply_enrollment(change);
             }
         }
-        self.restore();
+        self.restore_and_compare();
     }
 
     /// Lowers some of the limits, so that a short log reaches them.
@@ -151,7 +151,7 @@ impl World {
             3 => self.time = self.time.after(DAY / 3),
             4..=8 => self.time = self.time.after(Duration::from_millis(500 * self.rng.below(4))),
             9 => self.skip_indexes(),
-            10..=12 => self.restore(),
+            10..=12 => self.restore_and_compare(),
             13 | 14 => self.apply_control(entries::TIMER, &()),
             15 if level >= ACCESS_CHANGES => self.apply_control(entries::BEGIN_LINEAGE, &LINEAGE),
             16 if level >= ACCESS_CHANGES => self.terminate_session(),
@@ -182,11 +182,11 @@ impl World {
     }
 
     fn raise_feature_level(&mut self) {
-        let from = self.reference_replica.feature_level();
-        self.apply_metadata(Command::SetFeatureLevel { from, to: from + 1 });
+        let current_level = self.reference_replica.feature_level();
+        self.apply_metadata(Command::SetFeatureLevel { from: current_level, to: current_level + 1 });
         assert_eq!(
             self.reference_replica.feature_level(),
-            FEATURE_LEVEL.min(from + 1),
+            FEATURE_LEVEL.min(current_level + 1),
             "wrong feature level"
         );
     }
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Replaces the restored replica with one that is built from its snapshot, and compares the replicas.
-    fn restore(&mut self) {
+    fn restore_and_compare(&mut self) {
         tokens::check(&self.enrollment, &self.reference_replica.state);
         let snapshot = self.restored_replica.snapshot();
         assert!(snapshot == self.reference_replica.snapshot(), "the snapshots of the replicas differ");
@@ -271,9 +271,9 @@ impl World {
     fn terminate_session(&mut self) {
         let Some(id) = self.random_session() else { return };
         let release = *pick(&mut self.rng, &[Release::AtExpiry, Release::UnsafeImmediate]);
-        self.session(id).is_ended = true;
+        self.session_mut(id).is_ended = true;
         if release == Release::UnsafeImmediate {
-            self.session(id).expires_at = self.time;
+            self.session_mut(id).expires_at = self.time;
         }
         self.apply_control(entries::END_SESSIONS, &(vec![id], release));
     }
@@ -370,7 +370,7 @@ impl World {
 
     /// Draws a query that waits for a change after the last applied entry.
     fn random_watch(&mut self) -> Bytes {
-        if self.sample_targets_store() {
+        if self.sample_is_for_store() {
             Query::Watch { range: keys::random_range(&mut self.rng), after: self.index }.encode()
         } else {
             self.counter_model.watch()
@@ -404,7 +404,7 @@ impl World {
         }
     }
 
-    fn session(&mut self, id: LogIndex) -> &mut Session {
+    fn session_mut(&mut self, id: LogIndex) -> &mut Session {
         self.sessions.get_mut(&id).expect("the session was drawn")
     }
 
@@ -431,7 +431,7 @@ impl World {
     }
 
     fn random_command(&mut self) -> Bytes {
-        if self.sample_targets_store() {
+        if self.sample_is_for_store() {
             self.store_checker.random_command(&mut self.rng)
         } else {
             typed::random_command(&mut self.rng)
@@ -439,7 +439,7 @@ impl World {
     }
 
     /// Draws whether a request is for the key-value store or for the typed state machine.
-    fn sample_targets_store(&mut self) -> bool {
+    fn sample_is_for_store(&mut self) -> bool {
         let version = self.reference_replica.version();
         if version < self.counter_version_min {
             return true;

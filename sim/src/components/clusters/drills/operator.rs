@@ -52,14 +52,14 @@ struct Operator<'a> {
     /// Copies of the members, from various times.
     backups: Vec<Installation>,
     /// The highest node ID that production has used.
-    last_id: u64,
+    highest_node_id: u64,
 }
 
 /// Sets up production, and takes the steps of a seed.
 pub(super) fn operate(site: &mut Site) {
     let actions: Vec<Action> =
         ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
-    let mut operator = Operator { site, backups: Vec::new(), last_id: 0 };
+    let mut operator = Operator { site, backups: Vec::new(), highest_node_id: 0 };
     operator.bootstrap();
     for _ in 0..STEPS {
         let action = operator.site.fleet.pick(&actions);
@@ -86,7 +86,7 @@ impl Operator<'_> {
                 self.start(member, host);
             }
             Action::Restart => self.restart(&[member]),
-            Action::RestartAll => self.restart(&self.members()),
+            Action::RestartAll => self.restart(&self.member_ids()),
             Action::Isolate => self.isolate(member),
             Action::Drill => {
                 let host = self.vacate_random_host();
@@ -98,12 +98,12 @@ impl Operator<'_> {
         }
     }
 
-    fn members(&self) -> Vec<NodeId> {
+    fn member_ids(&self) -> Vec<NodeId> {
         self.site.members.keys().copied().collect()
     }
 
     fn random_member(&mut self) -> NodeId {
-        let members = self.members();
+        let members = self.member_ids();
         self.site.fleet.pick(&members)
     }
 
@@ -128,8 +128,8 @@ impl Operator<'_> {
     /// Bootstraps production with all of its members, or with one that the others join.
     fn bootstrap(&mut self) {
         let member_count = self.site.fleet.pick(&[3, 3, 3, 5]);
-        self.last_id = self.site.fleet.pick(&[1, member_count]);
-        let initial_voters: Vec<u64> = (1..=self.last_id).collect();
+        self.highest_node_id = self.site.fleet.pick(&[1, member_count]);
+        let initial_voters: Vec<u64> = (1..=self.highest_node_id).collect();
         for host in initial_voters.iter().copied() {
             self.site.start_member(host, self.site.new_node(node_id(host), host, &initial_voters, None));
         }
@@ -137,7 +137,7 @@ impl Operator<'_> {
             site.production_lineage = site.fleet.node(1).lineage();
             site.production_lineage.is_some()
         });
-        for host in self.last_id + 1..=member_count {
+        for host in self.highest_node_id + 1..=member_count {
             self.join(host);
         }
         self.site.check_service();
@@ -150,10 +150,13 @@ impl Operator<'_> {
     }
 
     fn join(&mut self, host: u64) {
-        self.last_id += 1;
+        self.highest_node_id += 1;
         let site = &mut *self.site;
         let peers: Vec<u64> = site.members.values().copied().collect();
-        site.start_member(host, site.new_node(node_id(self.last_id), host, &peers, site.production_lineage));
+        site.start_member(
+            host,
+            site.new_node(node_id(self.highest_node_id), host, &peers, site.production_lineage),
+        );
         site.check_service();
     }
 
@@ -284,7 +287,7 @@ impl Operator<'_> {
     /// Stops the test systems, and resumes the members that one of them has halted.
     fn resume_production(&mut self) {
         let site = &mut *self.site;
-        for host in site.fleet.running() {
+        for host in site.fleet.running_hosts() {
             if !site.has_member_on(host) {
                 site.fleet.stop(host);
             }
@@ -295,10 +298,10 @@ impl Operator<'_> {
         for (member, host) in site.members.clone() {
             site.stop_member(member);
             let was_superseded =
-                resume(site.fleet.installations.get_mut(&host).expect("a member has a host"));
+                undo_halt(site.fleet.installations.get_mut(&host).expect("a member has a host"));
             has_resumed |= was_superseded;
         }
-        for member in self.members() {
+        for member in self.member_ids() {
             self.start(member, self.site.members[&member]);
         }
         self.site.marks.add(Mark::Displaced, has_resumed.into());
@@ -312,23 +315,24 @@ impl Operator<'_> {
         let member_count = self.site.members.len();
         // Right after a move, the others do not know the member's new address, so they need not dial or trust it.
         let can_reconnect = self.site.are_addresses_listed();
-        for member in self.members() {
+        for member in self.member_ids() {
             self.site.stop_member(member);
         }
         let succession =
             self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
         let mut installation = self.site.installation_of(survivor);
-        let has_moved = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
+        let moves_to_new_host = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
         // A backup can also be restored on the host of another member, and its own node can then return.
         let displaced_member =
             if succession == Succession::Restore { self.random_member() } else { survivor };
-        let host = if has_moved { self.vacate_random_host() } else { self.site.members[&displaced_member] };
+        let host =
+            if moves_to_new_host { self.vacate_random_host() } else { self.site.members[&displaced_member] };
         installation.config.address = address(host);
         let mut lost_nodes = Vec::new();
-        for member in self.members().into_iter().filter(|member| *member != displaced_member) {
+        for member in self.member_ids().into_iter().filter(|member| *member != displaced_member) {
             let mut lost_installation = self.site.installation_of(member);
             // Nodes that have all moved cannot find each other.
-            if !has_moved && displaced_member == survivor && self.site.fleet.rng.chance(1, 3) {
+            if !moves_to_new_host && displaced_member == survivor && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
                 lost_installation.config.address = address(new_host);
                 self.site.members.insert(member, new_host);
@@ -337,7 +341,7 @@ impl Operator<'_> {
         }
         let site = &mut *self.site;
         // The test systems descend from the lost cluster. The wait makes the new generation later than theirs.
-        for host in site.fleet.running() {
+        for host in site.fleet.running_hosts() {
             site.fleet.stop(host);
         }
         site.run_for_millis(1000);
@@ -364,11 +368,11 @@ impl Operator<'_> {
     /// They may be resumed, and must then halt again.
     fn restart_lost_nodes(&mut self, lost_lineage: Lineage, mut lost_nodes: Vec<(u64, Installation)>) {
         let site = &mut *self.site;
-        let restart_count = site.fleet.pick(&[1, 2]);
-        for restart in 0..restart_count {
-            let is_resumed = restart > 0;
+        let round_count = site.fleet.pick(&[1, 2]);
+        for round in 0..round_count {
+            let is_resumed = round > 0;
             for (host, mut installation) in lost_nodes.clone() {
-                let had_halted = resume(&mut installation);
+                let had_halted = undo_halt(&mut installation);
                 assert_eq!(had_halted, is_resumed, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, installation);
             }
@@ -398,7 +402,7 @@ impl Operator<'_> {
 }
 
 /// Undoes the halt of a superseded node. Returns whether the node was superseded.
-fn resume(installation: &mut Installation) -> bool {
+fn undo_halt(installation: &mut Installation) -> bool {
     let Some(batch) = installation.disk.recover().expect("memory does not fail").resume() else {
         return false;
     };
