@@ -186,7 +186,7 @@ pub struct Call {
     /// Whether the next attempt may go to the node in the process of the client.
     may_use_local: bool,
     /// Whether the last attempt went to that local node.
-    was_local: bool,
+    was_last_attempt_local: bool,
     /// Whether the last attempt followed a redirect without a backoff.
     followed_redirect: bool,
     refusals: Refusals,
@@ -210,7 +210,7 @@ impl Call {
             is_proposal: matches!(request, Request::Propose(_)),
             is_read: effect == RequestEffect::Read,
             may_use_local: matches!(request, Request::Query { .. }),
-            was_local: false,
+            was_last_attempt_local: false,
             followed_redirect: false,
             refusals: Refusals::default(),
             has_command,
@@ -233,7 +233,7 @@ impl Call {
         self.attempt_started_at = now;
         let local_address = if self.may_use_local { nodes.local(now) } else { None };
         self.may_use_local = false;
-        self.was_local = local_address.is_some();
+        self.was_last_attempt_local = local_address.is_some();
         local_address.or_else(|| nodes.choose(now)).ok_or_else(|| self.final_error())
     }
 
@@ -269,7 +269,7 @@ impl Call {
                 if let Reply::Members(members) = &reply {
                     nodes.set_members(members);
                 }
-                if !self.was_local {
+                if !self.was_last_attempt_local {
                     nodes.stick_to(address);
                 }
                 return Next::Done(Ok(reply));
@@ -316,7 +316,7 @@ impl Call {
 
     /// Makes the next attempts avoid the node of a failed one.
     fn avoid_node(&self, now: Instant, address: &PeerName, is_certificate_refused: bool, nodes: &mut Nodes) {
-        if self.was_local {
+        if self.was_last_attempt_local {
             nodes.avoid_local(now);
         } else if is_certificate_refused {
             nodes.avoid_refusing(now, address);
@@ -344,7 +344,7 @@ impl Call {
             return Next::Done(Err(ClientError::AnswerTooLarge { length, limit }));
         }
         let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), false);
-        let can_retry_succeed = if self.was_local {
+        let can_retry_succeed = if self.was_last_attempt_local {
             // The local node must not change which remote node is preferred, so a copy evaluates its rejection.
             nodes.avoid_local(now);
             nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)

@@ -228,8 +228,8 @@ impl ClientMachine {
         number: Option<u64>,
         deadline: Instant,
     ) {
-        if let Err(too_large) = check_length(&command) {
-            return self.outputs.push_back(ClientOutput::Done { id, result: Err(too_large) });
+        if let Err(length_error) = check_length(&command) {
+            return self.outputs.push_back(ClientOutput::Done { id, result: Err(length_error) });
         }
         let Some(session_state) = self.sessions.get_mut(&session) else {
             return self
@@ -237,7 +237,7 @@ impl ClientMachine {
                 .push_back(ClientOutput::Done { id, result: Err(ClientError::SessionExpired) });
         };
         // The retry state depends only on the kind of the request, so this placeholder is never sent.
-        let request = Request::Propose(Proposal::Once {
+        let placeholder_request = Request::Propose(Proposal::Once {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
         });
@@ -249,7 +249,7 @@ impl ClientMachine {
         self.add_request(
             id,
             RequestKind::InSession { session, command, number, is_retry: false },
-            &request,
+            &placeholder_request,
             deadline,
         );
         if has_number {
@@ -335,7 +335,7 @@ impl ClientMachine {
         self.timers.insert((at, id));
     }
 
-    fn answered(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
+    fn on_attempt_outcome(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
         let address = match pending.silent_attempts.iter().find(|silent| silent.number == attempt) {
             // A silent attempt was counted as failed when it timed out, so only a late success matters.
@@ -462,7 +462,7 @@ impl Machine for ClientMachine {
                 self.execute(id, session, Bytes::new(), Some(Ticket::END), until);
             }
             ClientInput::Cancel { id } => self.remove_request(id),
-            ClientInput::Answered { id, attempt, outcome } => self.answered(id, attempt, outcome),
+            ClientInput::Answered { id, attempt, outcome } => self.on_attempt_outcome(id, attempt, outcome),
         }
         self.assign_numbers();
     }

@@ -54,7 +54,7 @@ pub struct PartitionCall {
     retry_window: Duration,
     deadline: Instant,
     /// Minimum time left for the next attempt.
-    remaining_time_min: Duration,
+    attempt_time_min: Duration,
     attempt_started_at: Instant,
 }
 
@@ -64,9 +64,9 @@ impl PartitionCall {
     /// A batch that may have been written is retried only if it has a producer ID and a sequence number, and only for
     /// `retry_window`.
     #[must_use]
-    pub fn new(request: &PartitionRequest, until: Instant, repeats_for: Duration) -> PartitionCall {
-        let (may_retry, poll_wait, repeats_for) = match request {
-            PartitionRequest::Produce(produce) => (produce.stamp.is_some(), Duration::ZERO, repeats_for),
+    pub fn new(request: &PartitionRequest, until: Instant, retry_window: Duration) -> PartitionCall {
+        let (may_retry, poll_wait, retry_window) = match request {
+            PartitionRequest::Produce(produce) => (produce.stamp.is_some(), Duration::ZERO, retry_window),
             // Reads are safe to repeat, whatever happened to the earlier attempt.
             PartitionRequest::Consume(consume) => (true, consume.wait, Duration::MAX),
             PartitionRequest::Offsets => (true, Duration::ZERO, Duration::MAX),
@@ -77,9 +77,9 @@ impl PartitionCall {
             attempts,
             is_write,
             poll_wait,
-            retry_window: repeats_for,
+            retry_window,
             deadline: until,
-            remaining_time_min: Duration::ZERO,
+            attempt_time_min: Duration::ZERO,
             attempt_started_at: Instant::ORIGIN,
         }
     }
@@ -94,10 +94,10 @@ impl PartitionCall {
     /// Returns the final error of the request if too little time remains before its deadline.
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
         let remaining = self.deadline.saturating_since(now);
-        if remaining <= self.remaining_time_min {
+        if remaining <= self.attempt_time_min {
             return Err(self.timeout_error(self.attempts.describe_failure()));
         }
-        self.remaining_time_min = RETRY_TIME_MIN;
+        self.attempt_time_min = RETRY_TIME_MIN;
         self.attempt_started_at = now;
         Ok(remaining.min(ATTEMPT_TIMEOUT + self.poll_wait))
     }

@@ -30,8 +30,8 @@ impl ProducerState {
     pub(crate) fn new(mut id_rng: Stream) -> ProducerState {
         // The IDs of one producer form an aligned block.
         let first_id = id_rng.draw() / PRODUCER_SLOTS * PRODUCER_SLOTS;
-        let idle = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first_id + slot)).collect();
-        ProducerState { sequence: 0, idle_ids: idle, idle_unfenced: Vec::new(), id_rng }
+        let idle_ids = (0..PRODUCER_SLOTS).rev().map(|slot| ProducerId::new(first_id + slot)).collect();
+        ProducerState { sequence: 0, idle_ids, idle_unfenced: Vec::new(), id_rng }
     }
 
     /// Returns the slot for a batch of `record_count` records. At most [`PRODUCER_SLOTS`] batches may be in flight.

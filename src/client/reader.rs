@@ -162,17 +162,17 @@ impl Reader {
         if let Validation::Checked(epoch) = self.validation { Some(epoch) } else { None }
     }
 
-    /// Returns the next request, for up to `bytes` of records. Send it with the leader epoch of its route.
+    /// Returns the next request, for up to `bytes_max` of records. Send it with the leader epoch of its route.
     #[must_use]
-    pub fn request(&self, bytes: u32, wait: Duration) -> PartitionRequest {
-        let from = match self.fetch_offset() {
-            Some(from) => from,
+    pub fn request(&self, bytes_max: u32, wait: Duration) -> PartitionRequest {
+        let fetch_offset = match self.fetch_offset() {
+            Some(fetch_offset) => fetch_offset,
             None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
             None => return PartitionRequest::Consume(Consume::FINDS_START),
         };
         // A probe of the bisection needs only one batch, and the leader always returns the first.
-        let bytes = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes };
-        PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
+        let bytes_max = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes_max };
+        PartitionRequest::Consume(Consume { from: fetch_offset, bytes: bytes_max, wait, from_anybody: false })
     }
 
     /// Returns the offset of the next record to return, if it is known.
@@ -245,8 +245,11 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let Some(from) = self.fetch_offset() else { return self.begin(partition, epoch, answer) };
-        let position = self.position.get_or_insert_with(|| RecordPosition::new(partition, from)).clone();
+        let Some(fetch_offset) = self.fetch_offset() else {
+            return self.take_first_position(partition, epoch, answer);
+        };
+        let position =
+            self.position.get_or_insert_with(|| RecordPosition::new(partition, fetch_offset)).clone();
         if position.partition() != partition {
             return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
         }
@@ -261,9 +264,9 @@ impl Reader {
             return ReaderStep::Again;
         }
         match answer {
-            Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, from, batches),
+            Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, fetch_offset, batches),
             Ok(Answer::Offsets { .. } | Answer::Produced { .. }) => ReaderStep::Records(Vec::new()),
-            Err(PartitionRequestError::OutOfRange { start, .. }) if from < *start => {
+            Err(PartitionRequestError::OutOfRange { start, .. }) if fetch_offset < *start => {
                 self.on_deleted(&position, epoch, *start)
             }
             Err(PartitionRequestError::OutOfRange { end, .. }) if !position.has_no_epochs() => {
@@ -274,7 +277,7 @@ impl Reader {
     }
 
     /// Takes the first position from the answer, which shows the start or the end of the log.
-    fn begin(
+    fn take_first_position(
         &mut self,
         partition: PartitionId,
         epoch: LeaderEpoch,
@@ -300,25 +303,25 @@ impl Reader {
         &mut self,
         mut position: RecordPosition,
         epoch: LeaderEpoch,
-        from: Offset,
+        fetch_offset: Offset,
         batches: &[Batch],
     ) -> ReaderStep {
-        let is_probe = from < position.offset();
+        let is_probe = fetch_offset < position.offset();
         let probe = match batches.first() {
             None => Probe::NoRecord,
-            Some(batch) if is_probe && position.contradicts(from, batch.epoch) => Probe::Diverges,
+            Some(batch) if is_probe && position.contradicts(fetch_offset, batch.epoch) => Probe::Diverges,
             Some(_) => Probe::Matches,
         };
         match (self.validation, probe) {
             (Validation::Bisecting { .. }, Probe::NoRecord) => return ReaderStep::Records(Vec::new()),
             (Validation::Bisecting { high, .. }, Probe::Matches) => {
-                return self.bisect(&position, epoch, from.value() + 1, high);
+                return self.bisect(&position, epoch, fetch_offset.value() + 1, high);
             }
             (Validation::Bisecting { low, .. }, Probe::Diverges) => {
-                return self.bisect(&position, epoch, low, from.value());
+                return self.bisect(&position, epoch, low, fetch_offset.value());
             }
             (Validation::Unchecked, Probe::Diverges) => {
-                return self.bisect(&position, epoch, 0, from.value());
+                return self.bisect(&position, epoch, 0, fetch_offset.value());
             }
             (Validation::Unchecked, Probe::NoRecord) if is_probe => {
                 self.validation = Validation::MayBeShorter;
@@ -346,20 +349,25 @@ impl Reader {
     }
 
     /// Handles that the log starts after the record that was asked for.
-    fn on_deleted(&mut self, position: &RecordPosition, epoch: LeaderEpoch, start: Offset) -> ReaderStep {
+    fn on_deleted(
+        &mut self,
+        position: &RecordPosition,
+        epoch: LeaderEpoch,
+        log_start_offset: Offset,
+    ) -> ReaderStep {
         if let Validation::Bisecting { high, .. } = self.validation {
-            return self.bisect(position, epoch, start.value(), high);
+            return self.bisect(position, epoch, log_start_offset.value(), high);
         }
         let read_until = position.offset();
-        let log_start = RecordPosition::begin(position.partition(), start, epoch);
-        if read_until < start && self.start != Some(StartAt::Earliest) {
+        let log_start_position = RecordPosition::begin(position.partition(), log_start_offset, epoch);
+        if read_until < log_start_offset && self.start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(
-                Discontinuity::Deleted { had: read_until, start },
-                Reader::resume(log_start),
+                Discontinuity::Deleted { had: read_until, start: log_start_offset },
+                Reader::resume(log_start_position),
             );
         }
         // Nothing is left to compare, and no record that exists is skipped.
-        self.position = Some(log_start);
+        self.position = Some(log_start_position);
         self.validation = Validation::Checked(epoch);
         ReaderStep::Again
     }

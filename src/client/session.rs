@@ -75,12 +75,12 @@ impl Numbers {
     /// Assigns the next sequence number, or returns `None` if the command must wait until another has
     /// [ended](Numbers::end).
     ///
-    /// Set `is_again` if [`answered`](Numbers::answered) asked for a retry under a new number.
+    /// Set `is_retry` if [`answered`](Numbers::answered) asked for a retry under a new number.
     ///
     /// # Errors
     ///
     /// Returns [`ClientError::SessionExpired`] if the session is known to have ended.
-    pub fn begin(&mut self, is_again: bool) -> Result<Option<u64>, ClientError> {
+    pub fn begin(&mut self, is_retry: bool) -> Result<Option<u64>, ClientError> {
         if self.is_finished {
             return Err(ClientError::SessionExpired);
         }
@@ -91,7 +91,7 @@ impl Numbers {
         }
         self.next_number += 1;
         self.in_flight.insert(number);
-        self.pending_retry = is_again.then_some(number);
+        self.pending_retry = is_retry.then_some(number);
         Ok(Some(number))
     }
 

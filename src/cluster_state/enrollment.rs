@@ -19,7 +19,7 @@ use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
-const OPEN_MAX: usize = 64;
+const TOKENS_OR_ADMISSIONS_MAX: usize = 64;
 /// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
 const RETENTION_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -279,7 +279,9 @@ impl Enrollment {
     pub(crate) fn is_needed(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
         match change {
             Change::Create { key, .. } if self.tokens.contains_key(key) => Ok(false),
-            Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Change::Create { .. } if self.expiries(now).count() >= TOKENS_OR_ADMISSIONS_MAX => {
+                Err(JoinRefusal::Full)
+            }
             Change::Create { .. } | Change::Tick => Ok(true),
             Change::Revoke(id) => {
                 let mut matching_tokens =
@@ -315,7 +317,7 @@ impl Enrollment {
             Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(key))),
             Some(token) if token.expires_at <= now => Err(JoinRefusal::Expired(token_id(key))),
             Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(key))),
-            Some(_) if self.admissions.len() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Some(_) if self.admissions.len() >= TOKENS_OR_ADMISSIONS_MAX => Err(JoinRefusal::Full),
             Some(_) => Ok(()),
         }
     }
@@ -395,13 +397,13 @@ impl Enrollment {
     }
 
     pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
-        let status = |(key, token): (_, &JoinToken)| TokenStatus {
+        let status_of = |(key, token): (_, &JoinToken)| TokenStatus {
             id: token_id(key),
             seconds_left: token.expires_at.saturating_sub(now).as_secs(),
             uses_left: token.uses_left,
             admitted: token.admitted.clone(),
         };
-        self.tokens.iter().map(status).collect()
+        self.tokens.iter().map(status_of).collect()
     }
 
     /// Returns the ID of each token, with the CA that it pins.

@@ -187,7 +187,7 @@ pub enum Output {
 
 /// What a node without peers knows about its own address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-enum OwnAddress {
+enum AddressProof {
     /// The node does not have to prove it.
     Assumed,
     /// The node has not reached itself there yet.
@@ -222,7 +222,7 @@ pub struct Formation {
     claimed_by: Option<(NodeId, VoterSet)>,
     /// Member that treats this node as a member, but has not named its cluster.
     addressed_by: Option<NodeId>,
-    own_address: OwnAddress,
+    own_address: AddressProof,
     /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
     /// Time that the node waits for DNS caches to expire, after it had failed to reach itself at its address.
@@ -265,7 +265,7 @@ impl Formation {
             reports: SortedMap::new(),
             claimed_by: None,
             addressed_by: None,
-            own_address: OwnAddress::Assumed,
+            own_address: AddressProof::Assumed,
             may_pledge: true,
             dns_cache_time: Duration::ZERO,
             listening_time: LISTENING_TIME,
@@ -294,9 +294,9 @@ impl Formation {
         }
     }
 
-    /// Keeps a fresh node from bootstrapping a cluster, unless `founding` is unrestricted.
-    pub(crate) fn restricted_to(self, founding: Founding) -> Formation {
-        Formation { may_pledge: founding == Founding::Unrestricted, ..self }
+    /// Keeps a fresh node from bootstrapping a cluster, unless `bootstrap_policy` is unrestricted.
+    pub(crate) fn restricted_to(self, bootstrap_policy: Founding) -> Formation {
+        Formation { may_pledge: bootstrap_policy == Founding::Unrestricted, ..self }
     }
 
     /// Sets how long the node waits to be contacted by an existing cluster. The default is [`LISTENING_TIME`].
@@ -314,10 +314,10 @@ impl Formation {
     /// `dns_cache_time` after the successful one, because other hosts may still have its old address in their DNS caches.
     /// This has no effect unless the node has no peers and is [`Fresh`](FormationState::Fresh).
     #[must_use]
-    pub fn proving_address(mut self, cache_time: Duration) -> Formation {
-        self.dns_cache_time = cache_time;
+    pub fn proving_address(mut self, dns_cache_time: Duration) -> Formation {
+        self.dns_cache_time = dns_cache_time;
         if self.peers.is_empty() && self.state == FormationState::Fresh {
-            self.own_address = OwnAddress::Unproved { has_failed: false };
+            self.own_address = AddressProof::Unproved { has_failed: false };
         }
         self
     }
@@ -325,14 +325,14 @@ impl Formation {
     /// Returns whether the driver must dial this node's own address to verify it.
     #[must_use]
     pub fn proves_address(&self) -> bool {
-        matches!(self.own_address, OwnAddress::Unproved { .. }) && self.state == FormationState::Fresh
+        matches!(self.own_address, AddressProof::Unproved { .. }) && self.state == FormationState::Fresh
     }
 
     /// Reports that an attempt to connect to `name` failed.
     pub fn note_unreached(&mut self, now: Instant, name: &PeerName) {
         self.set_time(now);
         if self.proves_address() && *name == self.address {
-            self.own_address = OwnAddress::Unproved { has_failed: true };
+            self.own_address = AddressProof::Unproved { has_failed: true };
             self.advance();
         }
     }
@@ -447,26 +447,26 @@ impl Formation {
     }
 
     /// Returns whether the node belongs to a cluster, is joining one, or was removed, so that no report of a peer matters.
-    fn is_decided(&self) -> bool {
+    fn is_past_bootstrap(&self) -> bool {
         self.state.cluster().is_some()
             || matches!(self.state, FormationState::Joining { .. } | FormationState::Removed)
     }
 
     /// Applies the rules: returns the next state, or `None` if the node has to wait.
     fn next_state(&mut self) -> Result<Option<FormationState>, Refusal> {
-        if self.is_decided() {
+        if self.is_past_bootstrap() {
             return Ok(None);
         }
         // A flaw in the list of peers prevents a bootstrap, but not a join: the name of a lost member may lead to its successor.
         let initial_voters = self.initial_voters();
         match (&self.state, initial_voters) {
             (FormationState::Damaged, _) => {
-                let cluster = self.cluster_of_peers().map(|(_, cluster)| cluster);
+                let cluster = self.find_existing_cluster().map(|(_, cluster)| cluster);
                 let cluster = cluster.ok_or(Refusal::Damaged)?;
                 Ok(Some(FormationState::Joining { cluster, token: self.random_token(), repairs: true }))
             }
             (FormationState::Fresh, initial_voters) => {
-                if let Some((peer, cluster)) = self.cluster_of_peers() {
+                if let Some((peer, cluster)) = self.find_existing_cluster() {
                     // The cluster has formed, so each of its initial voters once had a durable pledge. This node has
                     // none.
                     if cluster.contains(self.id) {
@@ -490,9 +490,9 @@ impl Formation {
                     };
                 }
                 match self.own_address {
-                    OwnAddress::Assumed | OwnAddress::Proved => {}
-                    OwnAddress::Unproved { has_failed: false } => return Ok(None),
-                    OwnAddress::Unproved { has_failed: true } => {
+                    AddressProof::Assumed | AddressProof::Proved => {}
+                    AddressProof::Unproved { has_failed: false } => return Ok(None),
+                    AddressProof::Unproved { has_failed: true } => {
                         return Err(Refusal::NotAtItsAddress { address: self.address.clone() });
                     }
                 }
@@ -525,9 +525,9 @@ impl Formation {
             if *node == self.id {
                 return Err(Refusal::PeerIsSelf { name: address.clone(), node: *node });
             }
-            if let Some(first) = address_by_node.insert(*node, address) {
+            if let Some(first_address) = address_by_node.insert(*node, address) {
                 return Err(Refusal::SamePeerTwice {
-                    first: first.clone(),
+                    first: first_address.clone(),
                     second: address.clone(),
                     node: *node,
                 });
@@ -541,7 +541,7 @@ impl Formation {
 
     /// Returns a peer that belongs to a cluster, and the initial voters of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
-    fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
+    fn find_existing_cluster(&self) -> Option<(NodeId, VoterSet)> {
         for (peer, report) in &self.reports {
             if let Some(cluster) = report.state.cluster() {
                 return Some((*peer, cluster.clone()));
@@ -664,19 +664,19 @@ impl Formation {
 
     /// Returns the time of the next greeting to the listed peers; `None` if this node no longer needs them.
     fn greeting_deadline(&self) -> Option<Instant> {
-        if self.is_decided() || self.peers.is_empty() { None } else { Some(self.next_greeting_at) }
+        if self.is_past_bootstrap() || self.peers.is_empty() { None } else { Some(self.next_greeting_at) }
     }
 
     /// Handles the identification of the node that answers at this node's own address.
     fn on_own_address_identified(&mut self, node: NodeId) {
         if node != self.id {
-            self.own_address = OwnAddress::Unproved { has_failed: true };
+            self.own_address = AddressProof::Unproved { has_failed: true };
             return;
         }
-        if self.own_address == (OwnAddress::Unproved { has_failed: true }) {
+        if self.own_address == (AddressProof::Unproved { has_failed: true }) {
             self.listening_deadline = self.listening_deadline.max(self.now + self.dns_cache_time);
         }
-        self.own_address = OwnAddress::Proved;
+        self.own_address = AddressProof::Proved;
     }
 
     fn set_time(&mut self, now: Instant) {

@@ -42,7 +42,7 @@ impl Announcement {
     }
 
     /// Returns whether no follower has been sent the announcement yet.
-    pub(super) fn is_unannounced(&self) -> bool {
+    pub(super) fn has_informed_no_follower(&self) -> bool {
         let Announcement::Committed { informed_followers: Some(followers), .. } = self else { return true };
         followers.is_empty()
     }

@@ -217,8 +217,8 @@ impl ElectionClock {
         if now < self.ticked_until + TICK {
             return;
         }
-        let deliverable_ticks = match ticks_until_event(raw, &self.heartbeat_round) {
-            Some(event_tick) => self.due_ticks(now).min(event_tick - 1),
+        let deliverable_ticks = match ticks_until_next_effect(raw, &self.heartbeat_round) {
+            Some(ticks_to_effect) => self.due_ticks(now).min(ticks_to_effect - 1),
             None => self.due_ticks(now),
         };
         for _ in 0..self.drop_excess_ticks(deliverable_ticks) {
@@ -237,7 +237,7 @@ impl ElectionClock {
         let mut has_skipped_campaign = false;
         for _ in 0..self.drop_excess_ticks(self.due_ticks(now)) {
             let starts_campaign = raw.raft.state != StateRole::Leader
-                && ticks_until_event(raw, &self.heartbeat_round) == Some(1);
+                && ticks_until_next_effect(raw, &self.heartbeat_round) == Some(1);
             if starts_campaign && !may_campaign {
                 self.ticked_until = self.ticked_until + TICK;
                 has_skipped_campaign = true;
@@ -284,7 +284,7 @@ impl ElectionClock {
 
     /// Returns the time of the next tick that has an effect.
     pub(super) fn deadline(&self, raw: &RawNode<Log>) -> Option<Instant> {
-        ticks_until_event(raw, &self.heartbeat_round)
+        ticks_until_next_effect(raw, &self.heartbeat_round)
             .map(|count| self.ticked_until + ticks_to_duration(count))
     }
 
@@ -358,7 +358,7 @@ fn soft_state(raw: &RawNode<Log>) -> SoftState {
 }
 
 /// Returns the number of ticks up to the next one that has an effect. `None` if no tick ever will.
-fn ticks_until_event(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
+fn ticks_until_next_effect(raw: &RawNode<Log>, round: &HeartbeatRound) -> Option<u64> {
     let raft = &raw.raft;
     let remaining_ticks = if raft.state == StateRole::Leader {
         let ticks_to_heartbeat =

@@ -124,21 +124,21 @@ impl Entries {
             // A million entries would take too long one by one.
             let is_last_of_chunk = position % CHUNK_ENTRIES + 1 == chunk.entries.len();
             let does_chunk_fit = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
-            let (step_entries, step_bytes) = if is_last_of_chunk && does_chunk_fit {
+            let (counted_entries, counted_bytes) = if is_last_of_chunk && does_chunk_fit {
                 (chunk.entries.len(), chunk.bytes)
             } else {
                 (1, size_of_entry(entry))
             };
-            if step_bytes > remaining_bytes {
+            if counted_bytes > remaining_bytes {
                 break;
             }
-            start -= step_entries;
-            remaining_bytes -= step_bytes;
+            start -= counted_entries;
+            remaining_bytes -= counted_bytes;
         }
-        let fitting = end - start;
+        let fitting_count = end - start;
         // A copy of this list may have other chunks, and must count as much work.
-        effort::spend(to_u64(fitting.min(2 * CHUNK_ENTRIES) + fitting / CHUNK_ENTRIES));
-        fitting
+        effort::spend(to_u64(fitting_count.min(2 * CHUNK_ENTRIES) + fitting_count / CHUNK_ENTRIES));
+        fitting_count
     }
 
     pub(super) fn push(&mut self, entry: eraftpb::Entry) {

@@ -136,7 +136,7 @@ impl Raft {
             return None;
         }
         let raft = &self.raw.raft;
-        let node = |id: &u64| NodeId::new(*id).expect("members count from 1");
+        let to_node_id = |id: &u64| NodeId::new(*id).expect("members count from 1");
         let is_leader = raft.state == StateRole::Leader;
         let counters = Counters {
             election_elapsed: raft.election_elapsed,
@@ -146,13 +146,13 @@ impl Raft {
             pending_conf_index: raft.pending_conf_index,
             persisted: raft.raft_log.persisted,
         };
-        let progress = raft.prs().iter().map(|(id, progress)| (node(id), ProgressImage::of(progress)));
+        let progress = raft.prs().iter().map(|(id, progress)| (to_node_id(id), ProgressImage::of(progress)));
         let pending = raft.read_only.read_index_queue.iter().map(|context| {
             let pending = &raft.read_only.pending_read_index[context];
             PendingRead {
                 context: context.clone(),
                 index: LogIndex::new(pending.index),
-                confirmed_by: pending.acks.iter().map(node).collect(),
+                confirmed_by: pending.acks.iter().map(to_node_id).collect(),
             }
         });
         Some(Image {
@@ -163,7 +163,7 @@ impl Raft {
             indexes: self.indexes(),
             counters,
             progress: progress.collect(),
-            votes: raft.prs().votes().iter().map(|(id, granted)| (node(id), *granted)).collect(),
+            votes: raft.prs().votes().iter().map(|(id, granted)| (to_node_id(id), *granted)).collect(),
             pending_reads: pending.collect(),
             clock: self.clock.image(),
             now: self.now,
@@ -175,10 +175,10 @@ impl Raft {
             promise: self.promise,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes.clone(),
-            applicable: self.caller_reads_entries.then_some(self.last_returned_index),
+            applicable: self.caller_reads_entries.then_some(self.last_ready_commit_index),
             refusals: self.refusals.clone(),
             answered_heartbeat_at: self.answered_heartbeat_at.clone(),
-            fences: self.fences.clone(),
+            fences: self.append_barriers.clone(),
             announcement: self.announcement.clone(),
         })
     }
@@ -224,14 +224,14 @@ impl Image {
             installing_snapshot: None,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes,
-            has_commit_backlog: false,
-            work_in_step: 0,
+            has_yielded: false,
+            apply_work_in_step: 0,
             committed_queue: VecDeque::new(),
-            last_returned_index: self.applicable.unwrap_or(self.indexes.applied.value()),
+            last_ready_commit_index: self.applicable.unwrap_or(self.indexes.applied.value()),
             caller_reads_entries: self.applicable.is_some(),
             refusals: self.refusals,
             answered_heartbeat_at: self.answered_heartbeat_at,
-            fences: self.fences,
+            append_barriers: self.fences,
             announcement: self.announcement,
         }
     }

@@ -74,14 +74,14 @@ pub struct Raft {
     /// Committed changes of the membership that the state machine has not reached yet.
     pub(super) unapplied_changes: VecDeque<(Position, Change)>,
     /// Whether committed entries are left after this step. The next step is then due at once.
-    pub(super) has_commit_backlog: bool,
+    pub(super) has_yielded: bool,
     /// Work that this step has done for committed entries.
-    pub(super) work_in_step: usize,
+    pub(super) apply_work_in_step: usize,
     /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
     /// log.
     pub(super) committed_queue: VecDeque<Entry>,
     /// Index of the last committed entry that raft-rs has returned.
-    pub(super) last_returned_index: u64,
+    pub(super) last_ready_commit_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
     /// Number of rejected messages, by reason.
@@ -89,7 +89,7 @@ pub struct Raft {
     /// Last periodic heartbeat after which each follower has responded to this leader.
     pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
     /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
-    pub(super) fences: SortedMap<NodeId, LogIndex>,
+    pub(super) append_barriers: SortedMap<NodeId, LogIndex>,
     pub(super) announcement: Announcement,
 }
 
@@ -141,14 +141,14 @@ impl Raft {
             installing_snapshot: None,
             pending_snapshot_record: None,
             unapplied_changes: VecDeque::new(),
-            has_commit_backlog: false,
-            work_in_step: 0,
+            has_yielded: false,
+            apply_work_in_step: 0,
             committed_queue: VecDeque::new(),
-            last_returned_index: config.applied,
+            last_ready_commit_index: config.applied,
             caller_reads_entries: false,
             refusals: BTreeMap::new(),
             answered_heartbeat_at: SortedMap::new(),
-            fences: SortedMap::new(),
+            append_barriers: SortedMap::new(),
             announcement: Announcement::default(),
         })
     }
@@ -186,16 +186,21 @@ impl Raft {
         self.raw.store().start().index.next()
     }
 
-    /// Returns up to `limit` committed entries from the in-memory log, starting at index `from`.
+    /// Returns up to `entries_max` committed entries from the in-memory log, starting at index `from`.
     #[must_use]
-    pub fn committed_entries(&self, from: LogIndex, limit: usize) -> Vec<Entry> {
-        self.committed_entries_within(from, limit, usize::MAX)
+    pub fn committed_entries(&self, from: LogIndex, entries_max: usize) -> Vec<Entry> {
+        self.committed_entries_within(from, entries_max, usize::MAX)
     }
 
-    /// Like [`Raft::committed_entries`], but returns at most `bytes` bytes, unless the first entry alone is larger.
+    /// Like [`Raft::committed_entries`], but returns at most `bytes_max` bytes, unless the first entry alone is larger.
     #[must_use]
-    pub fn committed_entries_within(&self, from: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
-        self.raw.store().read(from, self.indexes().commit, limit, bytes)
+    pub fn committed_entries_within(
+        &self,
+        from: LogIndex,
+        entries_max: usize,
+        bytes_max: usize,
+    ) -> Vec<Entry> {
+        self.raw.store().read(from, self.indexes().commit, entries_max, bytes_max)
     }
 
     /// Returns a cheap copy of the committed entries after `index`, unless the log lacks some of them.
@@ -214,10 +219,10 @@ impl Raft {
         self.raw.store().bytes()
     }
 
-    /// Returns how many of the last `count` entries up to `end` fit into `bytes` of memory.
+    /// Returns how many of the last `count` entries up to `end` fit into `bytes_max` of memory.
     #[must_use]
-    pub fn entries_fitting(&self, end: LogIndex, count: u64, bytes: u64) -> u64 {
-        self.raw.store().count_fitting(end, count, bytes)
+    pub fn entries_fitting(&self, end: LogIndex, count: u64, bytes_max: u64) -> u64 {
+        self.raw.store().count_fitting(end, count, bytes_max)
     }
 
     /// Returns the number of rejected messages, by reason.
@@ -292,9 +297,10 @@ impl Raft {
     /// Entries that no `Ready` has returned yet are not durable.
     fn is_log_durable(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        let is_handed_out = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
-        let is_written = self.pending_append_write.is_none() && self.pending_snapshot_record.is_none();
-        is_written && is_handed_out && log.persisted == log.last_index()
+        let has_no_unstable_data = log.unstable_entries().is_empty() && log.unstable_snapshot().is_none();
+        let has_no_write_in_flight =
+            self.pending_append_write.is_none() && self.pending_snapshot_record.is_none();
+        has_no_write_in_flight && has_no_unstable_data && log.persisted == log.last_index()
     }
 
     /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
@@ -314,9 +320,9 @@ impl Raft {
             return;
         }
         let index = LogIndex::new(self.raw.raft.raft_log.last_index()).next();
-        let first = Position { index, term: Term::new(self.raw.raft.term) };
+        let first_position = Position { index, term: Term::new(self.raw.raft.term) };
         let output = match self.propose(proposals.into_iter().map(|proposal| proposal.command)) {
-            Ok(()) => Output::Appended { first, ids },
+            Ok(()) => Output::Appended { first: first_position, ids },
             Err(_) => Output::Declined { ids, reason: Decline::Busy },
         };
         self.outputs.push_back(output);
@@ -327,7 +333,7 @@ impl Raft {
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.raw.raft.id;
-        message.set_entries(commands.map(into_entry).collect());
+        message.set_entries(commands.map(command_to_entry).collect());
         self.raw.step(message)
     }
 
@@ -359,8 +365,8 @@ impl Raft {
     }
 
     fn handle_persisted(&mut self, number: ReadyNumber) {
-        let raft_number = self.outstanding.mark_durable(number);
-        self.raw.on_persist_ready(raft_number);
+        let raft_rs_number = self.outstanding.mark_durable(number);
+        self.raw.on_persist_ready(raft_rs_number);
         self.pending_vote_write.take_if(|ready| *ready <= number);
         if self.pending_vote_write.is_none() {
             self.clock.on_vote_durable(self.now);
@@ -381,7 +387,7 @@ impl Raft {
             self.soft_state = soft_state;
             if !stays_leader {
                 self.answered_heartbeat_at.clear();
-                self.fences.clear();
+                self.append_barriers.clear();
                 self.outputs.extend(self.reads.abort());
             }
             self.outputs.push_back(Output::Standing(soft_state));
@@ -398,7 +404,7 @@ impl Raft {
         if let Announcement::Committed { informed_followers, .. } = &mut self.announcement {
             // A set of informed followers, even an empty one, makes the announcement due.
             informed_followers.get_or_insert_default();
-            self.announce();
+            self.send_commit_announcement();
         }
     }
 
@@ -406,13 +412,13 @@ impl Raft {
     pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
         self.set_time(now);
         self.raw.mut_store().begin_step();
-        let has_commit_backlog = core::mem::take(&mut self.has_commit_backlog);
+        let has_yielded = core::mem::take(&mut self.has_yielded);
         let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
         let is_eligible = may_lead && self.raw.raft.promotable() && !self.is_far_behind();
-        let may_campaign = is_eligible && !has_commit_backlog && !must_wait;
-        self.work_in_step = 0;
-        let has_timed_out = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
-        if has_timed_out && !is_eligible {
+        let may_campaign = is_eligible && !has_yielded && !must_wait;
+        self.apply_work_in_step = 0;
+        let has_skipped_campaign = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
+        if has_skipped_campaign && !is_eligible {
             self.clock.skip_campaign(&mut self.raw);
         }
         self.update_soft_state();
@@ -420,8 +426,8 @@ impl Raft {
     }
 
     /// Sends the announcements that are due. Returns whether there were any.
-    fn announce(&mut self) -> bool {
-        let is_first_announcement = self.announcement.is_unannounced();
+    fn send_commit_announcement(&mut self) -> bool {
+        let is_first_announcement = self.announcement.has_informed_no_follower();
         let has_sent = self.announcement.send(&mut self.raw.raft);
         if has_sent && is_first_announcement {
             self.clock.heartbeat_round = HeartbeatRound::default();
@@ -481,17 +487,17 @@ impl Machine for Raft {
 
     fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            self.has_commit_backlog = self.has_commit_backlog || self.must_yield();
-            if !self.has_commit_backlog && !self.committed_queue.is_empty() {
+            self.has_yielded = self.has_yielded || self.must_yield();
+            if !self.has_yielded && !self.committed_queue.is_empty() {
                 self.output_committed();
-            } else if !self.has_commit_backlog || self.has_urgent_output() {
+            } else if !self.has_yielded || self.has_urgent_output() {
                 self.collect_ready();
                 self.clock.override_timeout(&mut self.raw);
             }
         }
         // Announcements come last, so that they do not delay the answers to the committed commands.
         if self.outputs.is_empty() {
-            let has_announced = self.announce();
+            let has_announced = self.send_commit_announcement();
             if has_announced {
                 return self.poll();
             }
@@ -500,7 +506,7 @@ impl Machine for Raft {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.has_commit_backlog {
+        if self.has_yielded {
             return Some(self.now);
         }
         self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()
@@ -515,6 +521,6 @@ impl fmt::Debug for Raft {
     }
 }
 
-fn into_entry(command: Bytes) -> eraftpb::Entry {
+fn command_to_entry(command: Bytes) -> eraftpb::Entry {
     eraftpb::Entry { data: payload::to_field(command), ..eraftpb::Entry::default() }
 }

@@ -78,10 +78,10 @@ impl Raft {
             self.send_all(ready.take_messages(), self.pending_vote_write);
             let is_heartbeat_response =
                 |message: &eraftpb::Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            let (heartbeat_responses, after_write) =
+            let (heartbeat_responses, messages_after_write) =
                 ready.take_persisted_messages().into_iter().partition(is_heartbeat_response);
             self.send_all(heartbeat_responses, self.pending_vote_write);
-            self.send_all(after_write, Some(number));
+            self.send_all(messages_after_write, Some(number));
             for read_state in ready.take_read_states() {
                 self.outputs
                     .extend(self.reads.confirm(&read_state.request_ctx, LogIndex::new(read_state.index)));
@@ -91,9 +91,9 @@ impl Raft {
             let has_more_committed =
                 last_committed.is_some_and(|index| self.raw.raft.raft_log.has_next_entries_since(index));
             if let Some(index) = last_committed {
-                self.last_returned_index = index;
+                self.last_ready_commit_index = index;
             } else if let Some(index) = snapshot_index {
-                self.last_returned_index = index.value();
+                self.last_ready_commit_index = index.value();
             }
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
             self.track_changes(&committed);
@@ -107,8 +107,8 @@ impl Raft {
                 // The state of the snapshot is already durable and restored; only the record that names it is
                 // not. raft-rs may continue from the snapshot, because the gate still holds its messages back
                 // until the record is durable.
-                let raft_number = self.outstanding.mark_durable(number);
-                self.raw.on_persist_ready(raft_number);
+                let raft_rs_number = self.outstanding.mark_durable(number);
+                self.raw.on_persist_ready(raft_rs_number);
                 self.raw.advance_apply_to(index.value());
             }
             self.reads.request_confirmation(&mut self.raw);
@@ -133,9 +133,9 @@ impl Raft {
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn output_committed(&mut self) {
-        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work_in_step;
+        let budget = Knob::AppliedPerStep.or(WORK_PER_STEP) - self.apply_work_in_step;
         let count = self.committed_queue.len().min(budget).min(ENTRIES_PER_OUTPUT);
-        self.work_in_step += count;
+        self.apply_work_in_step += count;
         self.outputs.push_back(Output::Commit(self.committed_queue.drain(..count).collect()));
     }
 
@@ -154,7 +154,7 @@ impl Raft {
 
     /// Returns the index up to which entries are committed and durable, so that they may be applied.
     pub(crate) fn applicable(&self) -> LogIndex {
-        LogIndex::new(self.last_returned_index)
+        LogIndex::new(self.last_ready_commit_index)
     }
 
     /// Returns up to `entries_max` [applicable](Self::applicable) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
@@ -169,7 +169,7 @@ impl Raft {
 
     /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
     pub(super) fn is_far_behind(&self) -> bool {
-        let unapplied_count = self.last_returned_index.saturating_sub(self.raw.raft.raft_log.applied);
+        let unapplied_count = self.last_ready_commit_index.saturating_sub(self.raw.raft.raft_log.applied);
         self.caller_reads_entries
             && usize::try_from(unapplied_count)
                 .is_ok_and(|unapplied_count| unapplied_count > CANDIDATE_BACKLOG_MAX)
@@ -177,17 +177,17 @@ impl Raft {
 
     /// Begins a step: resets its count of work.
     pub(crate) fn begin_turn(&mut self) {
-        self.work_in_step = 0;
+        self.apply_work_in_step = 0;
     }
 
     /// Adds the work that applying a committed entry has caused, beyond 1 for the entry.
     pub(crate) fn note_work(&mut self, work: usize) {
-        self.work_in_step = self.work_in_step.saturating_add(work);
+        self.apply_work_in_step = self.apply_work_in_step.saturating_add(work);
     }
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
     pub(crate) fn is_step_full(&self) -> bool {
-        self.work_in_step > Knob::AppliedPerStep.or(WORK_PER_STEP)
+        self.apply_work_in_step > Knob::AppliedPerStep.or(WORK_PER_STEP)
     }
 
     /// Returns whether anything but committed entries is ready.
@@ -205,18 +205,18 @@ impl Raft {
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
     pub(super) fn must_yield(&self) -> bool {
         let has_unreturned_entries =
-            || self.raw.raft.raft_log.has_next_entries_since(self.last_returned_index);
-        self.work_in_step >= Knob::AppliedPerStep.or(WORK_PER_STEP)
+            || self.raw.raft.raft_log.has_next_entries_since(self.last_ready_commit_index);
+        self.apply_work_in_step >= Knob::AppliedPerStep.or(WORK_PER_STEP)
             && (!self.committed_queue.is_empty() || has_unreturned_entries())
     }
 
     /// Remembers committed changes of the membership until they are applied.
     fn track_changes(&mut self, committed: &[Entry]) {
-        let change = |entry: &Entry| match &entry.content {
-            Content::Change(change) => Some((entry.at, change.clone())),
+        let change_in = |entry: &Entry| match &entry.content {
+            Content::Change(change_in) => Some((entry.at, change_in.clone())),
             Content::Command(_) => None,
         };
-        self.unapplied_changes.extend(committed.iter().filter_map(change));
+        self.unapplied_changes.extend(committed.iter().filter_map(change_in));
     }
 
     /// Remembers a `Ready` that changes the term or the vote until it is durable.

@@ -42,14 +42,14 @@ impl Raft {
         if is_heartbeat_response && message.term.value() == self.raw.raft.term {
             self.clock.heartbeat_round.record_response(from.value());
         }
-        if !self.admit_through_fence(from, &message) {
+        if !self.admit_through_barrier(from, &message) {
             return;
         }
         // The fence or its answer may be lost.
-        if is_first_response && let Some(fence) = self.fences.get(&from).copied() {
-            let is_sent = self.send_empty_append(from, fence.value());
+        if is_first_response && let Some(barrier_index) = self.append_barriers.get(&from).copied() {
+            let is_sent = self.send_empty_append(from, barrier_index.value());
             if !is_sent {
-                self.fences.remove(&from);
+                self.append_barriers.remove(&from);
             }
         }
         let accepted_index =
@@ -71,16 +71,16 @@ impl Raft {
     /// Returns whether raft-rs is to get a message: it gets all but the rejections of appends that were replaced already.
     ///
     /// Removes a fence that the message answers, and sets one at the first rejection that interrupts the appends.
-    fn admit_through_fence(&mut self, from: NodeId, message: &Message) -> bool {
+    fn admit_through_barrier(&mut self, from: NodeId, message: &Message) -> bool {
         let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
             return true;
         };
         if message.term.value() != self.raw.raft.term {
             return true;
         }
-        let fence = self.fences.get(&from).copied();
-        if fence.is_some_and(|fence| fence <= index) {
-            self.fences.remove(&from);
+        let barrier_index = self.append_barriers.get(&from).copied();
+        if barrier_index.is_some_and(|barrier_index| barrier_index <= index) {
+            self.append_barriers.remove(&from);
         }
         let Some(progress) = self.progress_of(from) else { return true };
         let is_rejection = matches!(message.body, Body::AppendRejected { .. });
@@ -90,13 +90,13 @@ impl Raft {
             return true;
         }
         let last_sent_index = progress.next_idx - 1;
-        if fence.is_some() {
+        if barrier_index.is_some() {
             return false;
         }
         if index.value() < last_sent_index {
             let is_sent = self.send_empty_append(from, last_sent_index);
             if is_sent {
-                self.fences.insert(from, LogIndex::new(last_sent_index));
+                self.append_barriers.insert(from, LogIndex::new(last_sent_index));
             }
         }
         true

@@ -137,17 +137,17 @@ impl Raft {
 ///
 /// Returns the reason for the rejection.
 pub fn admit_first_snapshot(
-    own: NodeId,
+    own_id: NodeId,
     term: Term,
     at: Position,
     membership: &Membership,
 ) -> Result<(), Refusal> {
     // The limit for indexes also keeps arithmetic with terms from overflowing.
     let is_term_plausible = term.value() <= INDEX_MAX;
-    if !membership.learners().contains(&own) || !is_term_plausible {
+    if !membership.learners().contains(&own_id) || !is_term_plausible {
         return Err(Refusal::MalformedSnapshot);
     }
-    admit_contents(own, term, at, membership)
+    admit_contents(own_id, term, at, membership)
 }
 
 fn admit_contents(own_id: NodeId, term: Term, at: Position, membership: &Membership) -> Result<(), Refusal> {

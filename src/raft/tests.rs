@@ -121,11 +121,11 @@ fn follower_with_a_long_backlog_ignores_a_leadership_transfer() {
 }
 
 #[test]
-fn rejection_of_compacted_entries_starts_a_snapshot_and_sets_no_fence() {
+fn rejection_of_compacted_entries_starts_a_snapshot_and_sets_no_barrier() {
     let mut raft = compacted_leader();
     receive(&mut raft, 3, rejection_after_entry_4());
     assert_eq!(drain(&mut raft), [Output::SendSnapshot { to: node(3) }]);
-    assert_eq!(raft.fences, SortedMap::new());
+    assert_eq!(raft.append_barriers, SortedMap::new());
 }
 
 #[test]
@@ -140,12 +140,12 @@ fn snapshot_is_postponed_until_the_term_is_durable() {
 }
 
 #[test]
-fn follower_never_repeats_a_fence() {
+fn follower_never_repeats_a_barrier() {
     let mut raft = follower(2, BIRTH.index);
-    raft.fences.insert(node(3), LogIndex::new(2));
+    raft.append_barriers.insert(node(3), LogIndex::new(2));
     receive(&mut raft, 3, Body::HeartbeatResponse { commit: BIRTH.index, context: Bytes::new() });
     assert_eq!(drain(&mut raft), []);
-    assert_eq!(raft.fences, SortedMap::new());
+    assert_eq!(raft.append_barriers, SortedMap::new());
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub(crate) struct Channel {
     /// Number of urgent questions in `open_questions`.
     urgent_count: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
-    backlog: usize,
+    backlog_bytes: usize,
     /// Exchanges without a reply, by their numbers. They include those of earlier sessions.
     exchanges: SortedMap<u64, ExchangeInFlight>,
     window: Window,
@@ -107,7 +107,7 @@ impl QueuedQuestion {
 struct OpenQuestion {
     exchange_number: u64,
     is_urgent: bool,
-    backlog: usize,
+    backlog_bytes: usize,
 }
 
 /// An exchange in flight.
@@ -134,7 +134,7 @@ impl Channel {
             turns_by_tag: SortedMap::new(),
             open_questions: SortedMap::new(),
             urgent_count: 0,
-            backlog: 0,
+            backlog_bytes: 0,
             exchanges: SortedMap::new(),
             window: Window::default(),
             recent_reply_bytes_max: 0,
@@ -148,7 +148,7 @@ impl Channel {
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last_number += 1;
         let tag = self.last_number;
-        self.backlog += addressed.question.backlog();
+        self.backlog_bytes += addressed.question.backlog();
         let question = QueuedQuestion { tag, addressed, payload };
         let turn = self.queued.push(question.addressed.partition, question.bytes(), question);
         self.turns_by_tag.insert(tag, turn);
@@ -171,7 +171,7 @@ impl Channel {
         self.close_question(tag);
         let Some(turn) = self.turns_by_tag.remove(&tag) else { return false };
         let Some(unsent_question) = self.queued.remove(turn) else { return false };
-        self.backlog -= unsent_question.addressed.question.backlog();
+        self.backlog_bytes -= unsent_question.addressed.question.backlog();
         true
     }
 
@@ -194,7 +194,7 @@ impl Channel {
         if question.is_urgent {
             self.urgent_count -= 1;
         }
-        self.backlog -= question.backlog;
+        self.backlog_bytes -= question.backlog_bytes;
         true
     }
 
@@ -213,7 +213,7 @@ impl Channel {
 
     /// Returns whether the consumers have asked for too few records to keep the link busy.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.backlog < 2 * self.limit()
+        self.backlog_bytes < 2 * self.limit()
     }
 
     /// Returns the next exchange that is to be sent, with its number.
@@ -255,20 +255,21 @@ impl Channel {
         let mut questions = Vec::new();
         let mut bytes = 0;
         while questions.len() < questions_max()
-            && let Some(next) = self.queued.pop_if(|next| bytes == 0 || bytes + next.bytes() <= chunk_bytes)
+            && let Some(next_question) =
+                self.queued.pop_if(|next_question| bytes == 0 || bytes + next_question.bytes() <= chunk_bytes)
         {
-            bytes += next.bytes();
-            let QueuedQuestion { tag, mut addressed, payload } = next;
+            bytes += next_question.bytes();
+            let QueuedQuestion { tag, mut addressed, payload } = next_question;
             if let Some(payload) = payload {
                 payload.fill(&mut addressed.question);
             }
             let is_urgent = addressed.question.is_urgent();
-            let backlog = addressed.question.backlog();
+            let backlog_bytes = addressed.question.backlog();
             if is_urgent {
                 self.urgent_count += 1;
             }
             self.turns_by_tag.remove(&tag);
-            self.open_questions.insert(tag, OpenQuestion { exchange_number, is_urgent, backlog });
+            self.open_questions.insert(tag, OpenQuestion { exchange_number, is_urgent, backlog_bytes });
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
@@ -284,8 +285,8 @@ impl Channel {
     }
 
     /// Handles the outcome of an exchange.
-    pub(crate) fn answered(&mut self, now: Instant, number: u64, outcome: Result<Reply, Failure>) {
-        let Some(exchange) = self.exchanges.remove(&number) else { return };
+    pub(crate) fn answered(&mut self, now: Instant, exchange_number: u64, outcome: Result<Reply, Failure>) {
+        let Some(exchange) = self.exchanges.remove(&exchange_number) else { return };
         if exchange.session != self.session {
             return;
         }
@@ -306,7 +307,7 @@ impl Channel {
         let failed_tags = self
             .open_questions
             .iter()
-            .filter(|(_, question)| question.exchange_number == number)
+            .filter(|(_, question)| question.exchange_number == exchange_number)
             .map(|(tag, _)| *tag);
         for tag in failed_tags.collect::<Vec<u64>>() {
             self.close_question(tag);

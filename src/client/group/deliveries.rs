@@ -123,8 +123,8 @@ impl Deliveries {
 
     /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
-        let put_back = self.ready.front_mut().filter(|run| !run.blocks_reader);
-        let Some(run) = self.in_progress.as_mut().or(put_back) else { return false };
+        let put_back_run = self.ready.front_mut().filter(|run| !run.blocks_reader);
+        let Some(run) = self.in_progress.as_mut().or(put_back_run) else { return false };
         if run.partition_number() != position.partition().number {
             return false;
         }

@@ -75,8 +75,8 @@ impl GroupKeys {
 
     /// Returns the key of the position in one partition.
     #[must_use]
-    pub fn position(&self, number: u32) -> Bytes {
-        format!("{SYSTEM_PREFIX}position/{}{number:05}", self.0).into()
+    pub fn position(&self, partition_number: u32) -> Bytes {
+        format!("{SYSTEM_PREFIX}position/{}{partition_number:05}", self.0).into()
     }
 
     pub(super) fn member_key(&self, session: LogIndex) -> Bytes {

@@ -245,7 +245,7 @@ impl Group {
         keys: GroupKeys,
         session: LogIndex,
         settings: GroupSettings,
-        partitions: u32,
+        partition_count: u32,
         now: Instant,
     ) -> Group {
         let mut group = Group {
@@ -253,7 +253,7 @@ impl Group {
             keys,
             settings,
             now,
-            partition_count: partitions,
+            partition_count,
             members: SortedMap::new(),
             watched_until: LogIndex::default(),
             watch: WatchState::NeedsScan,
@@ -284,11 +284,11 @@ impl Group {
     }
 
     /// Works as [`take`](Self::take) for a limited number of records.
-    pub fn take_at_most(&mut self, records: usize) -> Option<GroupRecords> {
+    pub fn take_at_most(&mut self, records_max: usize) -> Option<GroupRecords> {
         if self.is_committing() {
             return None;
         }
-        let (batch, may_reader_continue) = self.deliveries.take(records)?;
+        let (batch, may_reader_continue) = self.deliveries.take(records_max)?;
         if may_reader_continue {
             self.outputs.push_back(GroupOutput::Continue(batch.position.partition().number));
         }
@@ -316,16 +316,17 @@ impl Group {
     /// Ends the work on records that were finished or committed in part, so that the rest is taken again. It does nothing after
     /// any other use of the taken records.
     pub fn put_back(&mut self) {
-        self.deliveries
-            .put_back(|number| !self.is_leaving && !self.revocation_deadlines.contains_key(&number));
+        self.deliveries.put_back(|partition_number| {
+            !self.is_leaving && !self.revocation_deadlines.contains_key(&partition_number)
+        });
     }
 
     /// Returns whether the member still reads the partition under which it has received this token.
     #[must_use]
-    pub fn reads(&self, number: u32, token: LogIndex) -> bool {
-        let is_owned = self.owned.get(&number).is_some_and(|owned| owned.token == token);
+    pub fn reads(&self, partition_number: u32, token: LogIndex) -> bool {
+        let is_owned = self.owned.get(&partition_number).is_some_and(|owned| owned.token == token);
         let is_active = !self.is_leaving && !matches!(self.step, Step::Ended);
-        is_owned && is_active && !self.revocation_deadlines.contains_key(&number)
+        is_owned && is_active && !self.revocation_deadlines.contains_key(&partition_number)
     }
 
     /// Returns whether records were processed whose commit is not confirmed.
@@ -379,10 +380,10 @@ impl Group {
             }
             GroupInput::Transacted(transacted) => self.on_transacted(transacted)?,
             GroupInput::Read(batch) => {
-                let number = batch.position.partition().number;
-                if let Some(owned) = self.owned.get_mut(&number)
+                let partition_number = batch.position.partition().number;
+                if let Some(owned) = self.owned.get_mut(&partition_number)
                     && owned.token == batch.token
-                    && !self.revocation_deadlines.contains_key(&number)
+                    && !self.revocation_deadlines.contains_key(&partition_number)
                 {
                     owned.is_at_end = batch.records.is_empty();
                     if !owned.is_at_end && !self.is_leaving {
@@ -426,12 +427,16 @@ impl Group {
     }
 
     fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
-        if let Step::ReadingPositions(numbers) = &self.step {
+        if let Step::ReadingPositions(partition_numbers) = &self.step {
             let mut entries: SortedMap<Bytes, Entry> = page.entries.into_iter().collect();
-            let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
+            let keys = partition_numbers
+                .iter()
+                .map(|partition_number| (*partition_number, self.keys.position(*partition_number)));
             let is_within_page = |key: &Bytes| page.next.as_ref().is_none_or(|next_key| key < next_key);
             let keys_in_page = keys.filter(|(_, key)| is_within_page(key));
-            let position_entries = keys_in_page.map(|(number, key)| (number, entries.remove(&key))).collect();
+            let position_entries = keys_in_page
+                .map(|(partition_number, key)| (partition_number, entries.remove(&key)))
+                .collect();
             self.scan(self.keys.members(), Step::ReadingMembers { position_entries, earlier_pages: None });
             return Ok(());
         }
@@ -471,19 +476,20 @@ impl Group {
         mut position_entries: Vec<(u32, Option<Entry>)>,
     ) -> Result<(), ClientError> {
         let to_acquire = &self.update_rebalance()?.to_acquire;
-        position_entries.retain(|(number, _)| to_acquire.binary_search(number).is_ok());
+        position_entries.retain(|(partition_number, _)| to_acquire.binary_search(partition_number).is_ok());
         if position_entries.is_empty() {
             return Ok(());
         }
-        let mut transaction = Transaction::new()
-            .then(self.put_member_operation(position_entries.iter().map(|(number, _)| *number)));
+        let mut transaction = Transaction::new().then(
+            self.put_member_operation(position_entries.iter().map(|(partition_number, _)| *partition_number)),
+        );
         let mut acquired = Vec::new();
-        for (number, entry) in position_entries {
-            let key = self.keys.position(number);
+        for (partition_number, entry) in position_entries {
+            let key = self.keys.position(partition_number);
             let unchanged_test =
                 entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
             let value = entry.map(|entry| entry.value).unwrap_or_default();
-            acquired.push((number, self.keys.decode_position(&value)?));
+            acquired.push((partition_number, self.keys.decode_position(&value)?));
             transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
         }
         self.transact(transaction, Step::Acquiring(acquired));
@@ -501,9 +507,14 @@ impl Group {
         match core::mem::replace(&mut self.step, Step::Idle) {
             Step::Acquiring(acquired) if transacted.is_met => {
                 self.rebalance = None;
-                for (number, position) in acquired {
-                    self.owned.insert(number, OwnedPartition { token: transacted.at, is_at_end: false });
-                    self.outputs.push_back(GroupOutput::Start { number, token: transacted.at, position });
+                for (partition_number, position) in acquired {
+                    self.owned
+                        .insert(partition_number, OwnedPartition { token: transacted.at, is_at_end: false });
+                    self.outputs.push_back(GroupOutput::Start {
+                        number: partition_number,
+                        token: transacted.at,
+                        position,
+                    });
                 }
             }
             Step::Committing { operation_count, positions } => {
@@ -542,13 +553,14 @@ impl Group {
                 partitions_by_join_index.values().copied().collect();
             let rank = partitions_by_join_index.range(..joined_at).count();
             let share = share(self.partition_count, &partitions_by_rank, rank);
-            for number in &share.to_revoke {
-                self.revocation_deadlines.entry(*number).or_insert_with(|| {
-                    self.outputs.push_back(GroupOutput::Stop(*number));
+            for partition_number in &share.to_revoke {
+                self.revocation_deadlines.entry(*partition_number).or_insert_with(|| {
+                    self.outputs.push_back(GroupOutput::Stop(*partition_number));
                     self.now + self.settings.hand_over_within
                 });
             }
-            self.deliveries.retain(|number| !self.revocation_deadlines.contains_key(&number));
+            self.deliveries
+                .retain(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
             self.rebalance = Some(share);
         }
         Ok(self.rebalance.get_or_insert_default())
@@ -574,26 +586,29 @@ impl Group {
         let to_acquire: Vec<u32> =
             self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
         let busy_partition = self.deliveries.busy_partition();
-        let releasable: Vec<u32> = self
+        let releasable_partitions: Vec<u32> = self
             .revocation_deadlines
             .iter()
-            .filter(|(number, deadline)| Some(**number) != busy_partition || **deadline <= self.now)
-            .map(|(number, _)| *number)
+            .filter(|(partition_number, deadline)| {
+                Some(**partition_number) != busy_partition || **deadline <= self.now
+            })
+            .map(|(partition_number, _)| *partition_number)
             .take(positions_max())
             .collect();
         let is_commit_due = self.next_commit_at <= self.now || self.is_leaving;
         if let Some(RequestedCommit { changes, position }) = self.requested_commit.take() {
             self.commit_with_changes(changes, position);
-        } else if !releasable.is_empty() {
-            self.release(&releasable);
+        } else if !releasable_partitions.is_empty() {
+            self.release(&releasable_partitions);
         } else if !self.uncommitted_positions.is_empty() && is_commit_due {
             self.commit_positions(None);
         } else if self.is_leaving {
             self.transact(Transaction::new().then(Operation::delete(self.member_key.clone())), Step::Leaving);
-        } else if let Some(first) = to_acquire.first()
-            && let Some(last) = to_acquire.last()
+        } else if let Some(first_partition) = to_acquire.first()
+            && let Some(last_partition) = to_acquire.last()
         {
-            let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
+            let range =
+                Range::between(self.keys.position(*first_partition), self.keys.position(last_partition + 1));
             self.scan(range, Step::ReadingPositions(to_acquire));
         }
         Ok(())
@@ -602,8 +617,10 @@ impl Group {
     /// Commits the application's changes and the position after its records in one transaction.
     fn commit_with_changes(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
         let committed_partition = position.as_ref().map(|position| position.partition().number);
-        let other_partitions =
-            self.uncommitted_positions.iter().filter(|(number, _)| Some(**number) != committed_partition);
+        let other_partitions = self
+            .uncommitted_positions
+            .iter()
+            .filter(|(partition_number, _)| Some(**partition_number) != committed_partition);
         let mut positions: Vec<RecordPosition> =
             other_partitions.take(OPERATIONS_MAX).map(|(_, other_position)| other_position.clone()).collect();
         let operation_count = changes.then.len();
@@ -619,15 +636,16 @@ impl Group {
 
     /// Commits as many positions of processed records as fit into one transaction.
     fn commit_positions(&mut self, skipped_partition: Option<u32>) {
-        let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != skipped_partition;
+        let is_not_skipped =
+            |partition_number: &u32, _: &mut RecordPosition| Some(*partition_number) != skipped_partition;
         let due_positions: Vec<_> = self
             .uncommitted_positions
-            .extract_if(self.next_partition_to_commit.., is_due)
+            .extract_if(self.next_partition_to_commit.., is_not_skipped)
             .take(positions_max())
             .collect();
         let last_of_full_transaction = due_positions.get(positions_max() - 1);
         match last_of_full_transaction {
-            Some((last, _)) => self.next_partition_to_commit = last + 1,
+            Some((last_partition, _)) => self.next_partition_to_commit = last_partition + 1,
             None => {
                 self.next_partition_to_commit = 0;
                 self.next_commit_at = self.now + self.settings.commit_interval;
@@ -638,15 +656,17 @@ impl Group {
         self.transact(Transaction { then: put_operations, ..Transaction::new() }, Step::Writing);
     }
 
-    fn release(&mut self, numbers: &[u32]) {
+    fn release(&mut self, partition_numbers: &[u32]) {
         let mut transaction = Transaction::new();
-        for number in numbers {
-            self.owned.remove(number);
-            self.revocation_deadlines.remove(number);
-            self.deliveries.release(*number);
-            transaction
-                .then
-                .extend(self.uncommitted_positions.remove(number).map(|position| self.keys.store(&position)));
+        for partition_number in partition_numbers {
+            self.owned.remove(partition_number);
+            self.revocation_deadlines.remove(partition_number);
+            self.deliveries.release(*partition_number);
+            transaction.then.extend(
+                self.uncommitted_positions
+                    .remove(partition_number)
+                    .map(|position| self.keys.store(&position)),
+            );
         }
         self.rebalance = None;
         self.is_storing_positions = !transaction.then.is_empty();

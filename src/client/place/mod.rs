@@ -121,7 +121,7 @@ impl Rule {
         match self {
             // Each waits for the one before, so that a release wakes only one.
             Rule::First => match entries[..position].last() {
-                Some((previous, _)) => WaitCondition::KeyDeleted(previous.clone()),
+                Some((previous_key, _)) => WaitCondition::KeyDeleted(previous_key.clone()),
                 None => WaitCondition::Ready,
             },
             Rule::Shared => {
@@ -187,7 +187,7 @@ enum State {
         /// Part of the queue that may still contain participants of its round.
         unread_range: kv::Range,
         watch: Option<WatchPosition>,
-        waits: bool,
+        waits_for_round: bool,
     },
     /// Removes the marker that says that the barrier was open.
     ClearingMarker,
@@ -267,16 +267,16 @@ impl Place {
 
     /// Handles the result of the removal.
     ///
-    /// For a barrier, continue to run the queries and changes until there are none. With `waits`, that lasts until all
+    /// For a barrier, continue to run the queries and changes until there are none. With `waits_for_round`, that lasts until all
     /// participants of the round have left.
     ///
     /// # Errors
     ///
     /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
-    pub fn removed(&mut self, transacted: &Transacted, waits: bool) -> Result<(), ClientError> {
+    pub fn removed(&mut self, transacted: &Transacted, waits_for_round: bool) -> Result<(), ClientError> {
         let unread_range = kv::Range::prefix(self.prefix.clone());
         self.state = if self.last_token_of_round.is_some() {
-            State::Draining { unread_range, watch: None, waits }
+            State::Draining { unread_range, watch: None, waits_for_round }
         } else {
             State::Finished
         };
@@ -292,7 +292,7 @@ impl Place {
     /// Pass its result to [`changed`](Place::changed).
     #[must_use]
     pub fn change(&self) -> Option<Transaction> {
-        let marker_value = |last: LogIndex| Bytes::from(last.to_string());
+        let marker_value = |last_token: LogIndex| Bytes::from(last_token.to_string());
         match &self.state {
             State::WritingMarker(known_until) => {
                 let put_marker =
@@ -414,7 +414,7 @@ impl Place {
                 }
                 *watch = None;
             }
-            State::Draining { unread_range, watch, waits: waits_for_round } => {
+            State::Draining { unread_range, watch, waits_for_round } => {
                 let page = decode::<Page>(answer)?;
                 let is_of_round = |(_, entry): &(Bytes, Entry)| {
                     is_queue_entry(entry) && Some(entry.created) <= self.last_token_of_round
@@ -441,8 +441,8 @@ impl Place {
 
     /// Applies changes to the known queue, until the participant may proceed.
     fn apply_changes(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
-        let mut remaining = changes.changes.into_iter().peekable();
-        while let Some(change) = remaining.next() {
+        let mut remaining_changes = changes.changes.into_iter().peekable();
+        while let Some(change) = remaining_changes.next() {
             self.entries.retain(|(key, _)| *key != change.key);
             if let Some(entry) = change.after
                 && is_queue_entry(&entry)
@@ -451,7 +451,7 @@ impl Place {
                 self.entries.insert(position, (change.key, entry));
             }
             // The changes of one log entry are atomic. The next one may delete this participant.
-            if remaining.peek().is_some_and(|next| next.at == change.at) {
+            if remaining_changes.peek().is_some_and(|next| next.at == change.at) {
                 continue;
             }
             self.check_queue(changes.until)?;

@@ -201,12 +201,12 @@ impl ClusterState {
         let metadata = &mut self.metadata;
         let directory = &self.directory;
         let rules = &mut self.rules;
-        let level = metadata.feature_level();
+        let feature_level = metadata.feature_level();
         let apply_metadata = |command: &_| match unsupported_level_refusal(command, metadata, directory) {
             Some(refusal) => (Err(refusal), Vec::new()),
             None => metadata.replay(at.index, command),
         };
-        let mut factor_change = None;
+        let mut replication_factor_change = None;
         let handle_call = |time: ClusterTime, call: Call<'_>| {
             if !activate_version(rules, call) {
                 return Bytes::new();
@@ -221,19 +221,19 @@ impl ClusterState {
             } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = call {
                 self.coexistence.record(*generation, members.iter().copied());
             } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call {
-                if level < SIZED_RINGS {
+                if feature_level < SIZED_RINGS {
                     self.virtual_nodes.get_or_insert(*virtual_nodes);
                 }
             } else if let Call::Control(ControlEntry::Access(change)) = call {
                 self.policy.apply(change);
             } else if let Call::Control(ControlEntry::SetFactor(change)) = call {
                 // `apply_metadata` borrows the metadata until the entry is applied.
-                factor_change = Some(*change);
+                replication_factor_change = Some(*change);
             }
-            on_call(context_of(call, at.index, level, version_of(rules.as_ref()), time), call)
+            on_call(context_of(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
         };
-        let applied = self.sessions.apply_by(level, at, entry, handle_call, apply_metadata);
-        if let Some(change) = factor_change {
+        let applied = self.sessions.apply_by(feature_level, at, entry, handle_call, apply_metadata);
+        if let Some(change) = replication_factor_change {
             self.metadata.set_factor(change);
         }
         if let Applied::Listed(node, listing) = &applied {
@@ -266,10 +266,10 @@ impl ClusterState {
         self.metadata.feature_level() >= SUSPENDED_IN_DIRECTORY
     }
 
-    /// Begins the next generation with `survivor`, at index `at`. [`keep_only`](Self::keep_only) must follow.
+    /// Begins the next generation with `survivor`, at index `resume_index`. [`keep_only`](Self::keep_only) must follow.
     pub(crate) fn begin_generation(
         &mut self,
-        at: LogIndex,
+        resume_index: LogIndex,
         survivor: NodeId,
         succession: &Succession,
         nonce: u32,
@@ -278,13 +278,14 @@ impl ClusterState {
             self.id = succession.new_id;
         }
         let Some(earlier_generation) = self.generation_info.take() else { return };
-        let generation = earlier_generation.next_generation(at, succession, nonce);
-        let assigns_ids = self.enrollment != Enrollment::default()
+        let generation = earlier_generation.next_generation(resume_index, succession, nonce);
+        let assigns_node_ids = self.enrollment != Enrollment::default()
             || earlier_generation
                 .forced_recovery
                 .as_ref()
                 .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
-        let last_assigned = if assigns_ids { last_id_before(at).max(self.enrollment.last) } else { None };
+        let last_assigned =
+            if assigns_node_ids { last_id_before(resume_index).max(self.enrollment.last) } else { None };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut forced_recovery = ForcedRecovery::new(
@@ -306,30 +307,30 @@ impl ClusterState {
     }
 
     /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at
-    /// `at`.
+    /// `resume_index`.
     ///
     /// Acknowledged commands may have been lost, so all sessions end. Otherwise a client could rely on a lock that is
     /// missing from the log.
     pub(crate) fn keep_only(
         &mut self,
-        at: LogIndex,
+        resume_index: LogIndex,
         survivor: NodeId,
         address: &PeerName,
         machine: &mut dyn StateMachine,
     ) {
         self.enrollment.clear();
         self.directory.keep_only(survivor);
-        self.metadata.keep_only(at, survivor, address);
-        let level = self.metadata.feature_level();
+        self.metadata.keep_only(resume_index, survivor, address);
+        let feature_level = self.metadata.feature_level();
         let version = self.version();
         let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::SessionEnded(session) = call {
-                machine.session_ended(&context_at(at, level, version, time), session);
+                machine.session_ended(&context_at(resume_index, feature_level, version, time), session);
             }
             Bytes::new()
         };
-        self.sessions.end_all(level, on_session_end);
-        machine.recovered(&context_at(at, level, version, self.time()));
+        self.sessions.end_all(feature_level, on_session_end);
+        machine.recovered(&context_at(resume_index, feature_level, version, self.time()));
     }
 
     /// Advances the cluster time to at least `time`. [`keep_only`](Self::keep_only) must follow.
@@ -344,7 +345,7 @@ impl ClusterState {
 
     /// Encodes the cluster state, followed by the state of the state machine.
     #[must_use]
-    pub fn snapshot(&self, state: &[u8]) -> Bytes {
+    pub fn snapshot(&self, machine_state: &[u8]) -> Bytes {
         let optional_parts = OptionalParts {
             enrollment: &self.enrollment,
             id: self.id,
@@ -353,14 +354,14 @@ impl ClusterState {
             coexistence: &self.coexistence,
             virtual_nodes: self.virtual_nodes,
         };
-        let append_state = |bytes: &mut Vec<u8>| bytes.extend_from_slice(state);
+        let append_machine_state = |bytes: &mut Vec<u8>| bytes.extend_from_slice(machine_state);
         encode_snapshot(
             self.rules.as_ref(),
             &self.sessions,
             &self.directory,
             &self.metadata,
             optional_parts,
-            append_state,
+            append_machine_state,
         )
     }
 
@@ -377,7 +378,7 @@ impl ClusterState {
         let generation_info = self.generation_info.clone();
         let coexistence = self.coexistence.clone();
         let virtual_nodes = self.virtual_nodes;
-        move |state| {
+        move |machine_state| {
             let metadata = metadata.into_writable();
             let optional_parts = OptionalParts {
                 enrollment: &enrollment,
@@ -388,7 +389,7 @@ impl ClusterState {
                 virtual_nodes,
             };
             encode_snapshot(rules.as_ref(), &sessions, &directory, &metadata, optional_parts, |bytes| {
-                state.append_to(bytes)
+                machine_state.append_to(bytes)
             })
         }
     }
@@ -399,18 +400,18 @@ impl ClusterState {
     ///
     /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
-        let SnapshotParts { rules, cluster_state, state } = split_snapshot(snapshot)?;
+        let SnapshotParts { rules, cluster_state, machine_state } = split_snapshot(snapshot)?;
         let ((session_table, directory, metadata), decoded_bytes) =
             codec::decode_borrowed_prefix(cluster_state).map_err(undecodable)?;
         let mut rest = &cluster_state[decoded_bytes..];
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
         let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
-        let (generation_info, exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let (generation_info, owner_exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let coexistence = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let virtual_nodes =
             if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(undecodable)?) };
         let mut sessions = Sessions::from_table(session_table);
-        sessions.owners = Owners::restore(owners, exceptions);
+        sessions.owners = Owners::restore(owners, owner_exceptions);
         let restored = ClusterState {
             sessions,
             directory,
@@ -423,12 +424,12 @@ impl ClusterState {
             coexistence,
             virtual_nodes,
         };
-        Ok((restored, state))
+        Ok((restored, machine_state))
     }
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
     pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
-        split_snapshot(snapshot).map(|parts| parts.state)
+        split_snapshot(snapshot).map(|parts| parts.machine_state)
     }
 
     /// Returns the version that was active when a snapshot was taken, without decoding the rest.
@@ -449,7 +450,7 @@ struct SnapshotParts<'a> {
     rules: Option<RulesInForce>,
     cluster_state: &'a [u8],
     /// Bytes of the state machine.
-    state: &'a [u8],
+    machine_state: &'a [u8],
 }
 
 fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
@@ -458,12 +459,12 @@ fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     let length = u64::from_le_bytes(*length);
     let has_rules = length & HAS_RULES_BIT != 0;
     let length = to_usize(length & !HAS_RULES_BIT);
-    let (encoded, state) = rest.split_at_checked(length).ok_or_else(truncated)?;
+    let (encoded, machine_state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
-        return Ok(SnapshotParts { rules: None, cluster_state: encoded, state });
+        return Ok(SnapshotParts { rules: None, cluster_state: encoded, machine_state });
     }
     let (rules, rules_bytes) = codec::decode_prefix(encoded).map_err(undecodable)?;
-    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[rules_bytes..], state })
+    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[rules_bytes..], machine_state })
 }
 
 /// Decodes the next part of the cluster state, and advances `rest` past it. An absent part has its default value.
@@ -505,7 +506,7 @@ fn encode_snapshot(
     directory: &Directory,
     metadata: &impl Serialize,
     optional_parts: OptionalParts<'_>,
-    append_state: impl FnOnce(&mut Vec<u8>),
+    append_machine_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let OptionalParts { enrollment, id, policy, generation_info, coexistence, virtual_nodes } =
         optional_parts;
@@ -514,19 +515,20 @@ fn encode_snapshot(
         codec::encode_into(rules, &mut bytes);
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
-    let (owners, exceptions) = sessions.owners.stored();
-    let has_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
-    let has_generation_info = generation_info.is_some() || !exceptions.is_empty() || has_coexistence;
-    let has_access = id.is_some() || !policy.is_empty() || !owners.is_empty();
-    if has_access || has_generation_info {
+    let (owners, owner_exceptions) = sessions.owners.snapshot_parts();
+    let writes_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
+    let writes_generation_info =
+        generation_info.is_some() || !owner_exceptions.is_empty() || writes_coexistence;
+    let has_id_or_access_state = id.is_some() || !policy.is_empty() || !owners.is_empty();
+    if has_id_or_access_state || writes_generation_info {
         codec::encode_into(&(enrollment, id, policy, owners), &mut bytes);
     } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    if has_generation_info {
-        codec::encode_into(&(generation_info, exceptions), &mut bytes);
+    if writes_generation_info {
+        codec::encode_into(&(generation_info, owner_exceptions), &mut bytes);
     }
-    if has_coexistence {
+    if writes_coexistence {
         codec::encode_into(coexistence, &mut bytes);
     }
     if let Some(virtual_nodes) = virtual_nodes {
@@ -535,7 +537,7 @@ fn encode_snapshot(
     let length = to_u64(bytes.len() - LENGTH_BYTES);
     let length = if rules.is_some() { length | HAS_RULES_BIT } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    append_state(&mut bytes);
+    append_machine_state(&mut bytes);
     bytes.into()
 }
 
@@ -675,15 +677,15 @@ mod tests {
         let mut directory = Directory::default();
         directory.list(suspended, Listing { address: address.clone(), token: Token::new(7), votes: true });
         let raise = |to| Command::SetFeatureLevel { from: 1, to };
-        for (level, to, is_refused) in [(5, 3, true), (6, 3, false), (6, 6, false), (6, 7, true)] {
+        for (feature_level, to, is_refused) in [(5, 3, true), (6, 3, false), (6, 6, false), (6, 7, true)] {
             let node = Registration::new(registered, Token::default(), BootId::new(1), address.clone());
-            let register = Command::RegisterNode(Registration { features: level, ..node });
+            let register = Command::RegisterNode(Registration { features: feature_level, ..node });
             let mut metadata = Metadata::default();
-            for (index, command) in (1..).zip([register, raise(level)]) {
+            for (index, command) in (1..).zip([register, raise(feature_level)]) {
                 metadata.replay(LogIndex::new(index), &command).0.unwrap();
             }
             let refusal = unsupported_level_refusal(&raise(to), &metadata, &directory);
-            assert_eq!(refusal.is_some(), is_refused, "from {level} to {to}");
+            assert_eq!(refusal.is_some(), is_refused, "from {feature_level} to {to}");
         }
     }
 

@@ -57,21 +57,21 @@ impl Exceptions {
 }
 
 impl Owners {
-    /// Restores the owners from the [parts](Self::stored) in a snapshot.
+    /// Restores the owners from the [parts](Self::snapshot_parts) in a snapshot.
     pub(crate) fn restore(
         owner_by_session: SharedMap<LogIndex, Principal>,
         exceptions: Exceptions,
     ) -> Owners {
-        let mut counts = SharedMap::default();
+        let mut session_count_by_owner = SharedMap::default();
         for (_, owner) in
             owner_by_session.iter().filter(|(session, _)| exceptions.ended_by_operator.get(session).is_none())
         {
-            counts.change_or_insert(*owner, |count| *count += 1, || 1);
+            session_count_by_owner.change_or_insert(*owner, |count| *count += 1, || 1);
         }
-        Owners { owner_by_session, exceptions, session_count_by_owner: counts }
+        Owners { owner_by_session, exceptions, session_count_by_owner }
     }
 
-    pub(crate) fn stored(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
+    pub(crate) fn snapshot_parts(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
         (&self.owner_by_session, &self.exceptions)
     }
 
@@ -108,14 +108,14 @@ impl Owners {
         session: LogIndex,
         caller_info: Option<&CallerInfo>,
         has_command: bool,
-        level: u16,
+        feature_level: u16,
     ) -> Permission {
         if self.is_ended(session) {
             return Permission::Denied;
         }
         let Some(caller_info) = caller_info else { return Permission::Full };
         let owner = self.owner_of(session);
-        if owner.is_some() || level < SESSION_ADOPTION {
+        if owner.is_some() || feature_level < SESSION_ADOPTION {
             return if caller_info.may_use(owner) { Permission::Full } else { Permission::Denied };
         }
         if !caller_info.is_restricted {

@@ -193,11 +193,11 @@ impl Sessions {
         self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), apply_metadata)
     }
 
-    /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `on_call`,
+    /// Applies an entry with the semantics of feature level `feature_level`. Passes each effect on the state machine to `on_call`,
     /// with the cluster time.
     pub(crate) fn apply_by(
         &mut self,
-        level: u16,
+        feature_level: u16,
         at: Position,
         entry: &[u8],
         mut on_call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -211,7 +211,7 @@ impl Sessions {
         | Record::Metadata(time, _)
         | Record::Time(time)
         | Record::Control(time, _)) = record;
-        self.advance_time(time, level, &mut on_call);
+        self.advance_time(time, feature_level, &mut on_call);
         let now = self.time;
         let caller = caller_info.as_ref().map(|caller_info| &caller_info.caller);
         match record {
@@ -220,11 +220,16 @@ impl Sessions {
                 answer: on_call(now, Call::Execute(None, caller, command)),
                 is_new: true,
             },
-            Record::Once(_, ticket, command) => {
-                self.apply_once(at, ticket, caller_info.as_ref(), level, command, &mut on_call)
-            }
+            Record::Once(_, ticket, command) => self.apply_session_command(
+                at,
+                ticket,
+                caller_info.as_ref(),
+                feature_level,
+                command,
+                &mut on_call,
+            ),
             Record::Open(_, lifetime_ms) => {
-                self.open_session(at.index, caller_info.as_ref(), lifetime_ms, level, &mut on_call)
+                self.open_session(at.index, caller_info.as_ref(), lifetime_ms, feature_level, &mut on_call)
             }
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
@@ -243,24 +248,24 @@ impl Sessions {
         }
     }
 
-    fn apply_once(
+    fn apply_session_command(
         &mut self,
         at: Position,
         ticket: Ticket,
         caller_info: Option<&CallerInfo>,
-        level: u16,
+        feature_level: u16,
         command: &[u8],
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let now = self.time;
         // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
-        let is_open = |session: &&mut Arc<Session>| level < LEASES || session.expires_at > now;
+        let is_open = |session: &&mut Arc<Session>| feature_level < LEASES || session.expires_at > now;
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
         };
         // The leader could not check the owner if it had not applied the opening of the session yet.
         let has_command = !command.is_empty();
-        let permission = self.owners.admit(ticket.session, caller_info, has_command, level);
+        let permission = self.owners.admit(ticket.session, caller_info, has_command, feature_level);
         match (permission, session.answers.last_key_value()) {
             (Permission::Denied, _) => return Applied::Expired,
             (Permission::RenewOnly, _) if ticket.number == Ticket::END => return Applied::Expired,
@@ -276,13 +281,13 @@ impl Sessions {
         if permission == Permission::RenewOnly {
             return Applied::without_command(at);
         }
-        let only_renews = level >= LEASES && command.is_empty();
-        if level >= SESSIONS_END || !only_renews {
+        let is_keep_alive = feature_level >= LEASES && command.is_empty();
+        if feature_level >= SESSIONS_END || !is_keep_alive {
             session.discard_answers_below(ticket.oldest);
         }
-        if only_renews {
-            if level >= SESSIONS_END && ticket.number == Ticket::END {
-                self.end_session(expires_at, ticket.session, level, on_call);
+        if is_keep_alive {
+            if feature_level >= SESSIONS_END && ticket.number == Ticket::END {
+                self.end_session(expires_at, ticket.session, feature_level, on_call);
             }
             return Applied::without_command(at);
         }
@@ -303,13 +308,13 @@ impl Sessions {
         id: LogIndex,
         caller_info: Option<&CallerInfo>,
         lifetime_ms: u64,
-        level: u16,
+        feature_level: u16,
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
-        let capacity = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
+        let capacity = Knob::Sessions.or(if feature_level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
         let used_slots = self.open.len().saturating_sub(self.owners.ended_count());
         let free_slots = capacity.saturating_sub(used_slots);
-        if level >= SESSION_QUOTAS
+        if feature_level >= SESSION_QUOTAS
             && let Some(info) = caller_info
             && info.is_restricted
             && self.owners.is_at_quota(&info.caller, free_slots, capacity)
@@ -317,10 +322,10 @@ impl Sessions {
             return Applied::Expired;
         }
         if free_slots == 0 {
-            if level >= SESSIONS_END {
+            if feature_level >= SESSIONS_END {
                 return Applied::Expired;
             }
-            self.end_first_to_expire(level, on_call);
+            self.end_first_to_expire(feature_level, on_call);
         }
         let expires_at = self.time.after(Duration::from_millis(lifetime_ms));
         self.by_expiry.insert((expires_at, id), ());
@@ -337,24 +342,29 @@ impl Sessions {
     fn advance_time(
         &mut self,
         time: ClusterTime,
-        level: u16,
+        feature_level: u16,
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.time = self.time.max(time);
-        let expiries_max = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
+        let expiries_max =
+            if feature_level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
         for _ in 0..expiries_max {
             if self.next_expiry().is_none_or(|expires_at| expires_at > self.time) {
                 return;
             }
-            self.end_first_to_expire(level, on_call);
+            self.end_first_to_expire(feature_level, on_call);
         }
     }
 
     /// Removes the session that expires first.
-    fn end_first_to_expire(&mut self, level: u16, on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+    fn end_first_to_expire(
+        &mut self,
+        feature_level: u16,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+    ) {
         let expiry_key = self.by_expiry.iter().next().map(|(expiry_key, ())| *expiry_key);
         if let Some((expires_at, id)) = expiry_key {
-            self.end_session(expires_at, id, level, on_call);
+            self.end_session(expires_at, id, feature_level, on_call);
         }
     }
 
@@ -362,13 +372,13 @@ impl Sessions {
         &mut self,
         expires_at: ClusterTime,
         id: LogIndex,
-        level: u16,
+        feature_level: u16,
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.by_expiry.remove(&(expires_at, id));
         self.open.remove(&id);
         self.owners.remove(id);
-        if level >= LEASES {
+        if feature_level >= LEASES {
             on_call(self.time, Call::SessionEnded(id));
         }
     }
@@ -379,9 +389,13 @@ impl Sessions {
     }
 
     /// Ends all sessions after a forced recovery.
-    pub(crate) fn end_all(&mut self, level: u16, on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
+    pub(crate) fn end_all(
+        &mut self,
+        feature_level: u16,
+        on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
+    ) {
         while self.next_expiry().is_some() {
-            self.end_first_to_expire(level, on_call);
+            self.end_first_to_expire(feature_level, on_call);
         }
     }
 

@@ -430,7 +430,7 @@ fn each_restricted_client_leaves_sessions_for_the_others() {
     assert_eq!(leases.open_all("a.client").len(), 38);
     assert_eq!(leases.open(0, 1000).len(), 1000);
 
-    let (names, exceptions) = leases.sessions.owners.stored();
+    let (names, exceptions) = leases.sessions.owners.snapshot_parts();
     assert!(Owners::restore(names.clone(), exceptions.clone()) == leases.sessions.owners);
 }
 

@@ -463,7 +463,7 @@ impl Change {
             return Some(Change::Leave);
         }
         let (steps, trailing_bytes) = bytes.as_chunks::<STEP_BYTES>();
-        let step = |[kind, node @ ..]: &[u8; STEP_BYTES]| {
+        let decode_step = |[kind, node @ ..]: &[u8; STEP_BYTES]| {
             let node = NodeId::new(u64::from_le_bytes(*node))?;
             Some(match kind {
                 1 => Step::AddLearner(node),
@@ -477,7 +477,7 @@ impl Change {
         if !trailing_bytes.is_empty() {
             return None;
         }
-        steps.iter().map(step).collect::<Option<Vec<Step>>>().map(Change::Steps)
+        steps.iter().map(decode_step).collect::<Option<Vec<Step>>>().map(Change::Steps)
     }
 }
 
