@@ -88,7 +88,7 @@ const OPAQUE_MARK: [u8; 4] = [u8::MAX; 4];
 /// Length of everything before the bytes of an opaque batch.
 const OPAQUE_HEADER_BYTES: usize = CHECKSUM_BYTES + OPAQUE_MARK.len() + size_of::<u8>() + size_of::<u32>();
 
-/// Stands in for the checksum until [`seal`] computes it.
+/// Stands in for the checksum until [`write_checksum`] computes it.
 const CHECKSUM_PLACEHOLDER: u64 = 0;
 
 impl OpaqueBatch {
@@ -101,13 +101,13 @@ impl OpaqueBatch {
     /// Encodes the batch with its checksum.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
-        bytes.put_u64_le(CHECKSUM_PLACEHOLDER);
-        bytes.put_slice(&OPAQUE_MARK);
-        bytes.put_u8(self.format);
-        bytes.put_u32_le(self.count);
-        bytes.put_slice(&self.bytes);
-        seal(bytes)
+        let mut batch = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
+        batch.put_u64_le(CHECKSUM_PLACEHOLDER);
+        batch.put_slice(&OPAQUE_MARK);
+        batch.put_u8(self.format);
+        batch.put_u32_le(self.count);
+        batch.put_slice(&self.bytes);
+        write_checksum(batch)
     }
 
     /// Decodes the bytes of a stored batch. Returns `None` if it consists of [`Record`]s instead.
@@ -163,20 +163,20 @@ pub fn length(record: &Record) -> usize {
 /// Panics if a key or a value is 4 GiB or longer.
 #[must_use]
 pub fn encode(records: &[Record]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
-    bytes.put_u64_le(CHECKSUM_PLACEHOLDER);
-    let length_of = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
+    let mut batch = BytesMut::with_capacity(CHECKSUM_BYTES + records.iter().map(length).sum::<usize>());
+    batch.put_u64_le(CHECKSUM_PLACEHOLDER);
+    let length_of = |batch: &Bytes| u32::try_from(batch.len()).expect("a record is shorter than 4 GiB");
     for record in records {
-        bytes.put_u32_le(record.key.as_ref().map_or(0, |key| length_of(key) + 1));
-        bytes.put_slice(record.key.as_deref().unwrap_or_default());
-        bytes.put_u32_le(length_of(&record.value));
-        bytes.put_slice(&record.value);
+        batch.put_u32_le(record.key.as_ref().map_or(0, |key| length_of(key) + 1));
+        batch.put_slice(record.key.as_deref().unwrap_or_default());
+        batch.put_u32_le(length_of(&record.value));
+        batch.put_slice(&record.value);
     }
-    seal(bytes)
+    write_checksum(batch)
 }
 
 /// Writes the checksum into the first 8 bytes, which are reserved for it.
-fn seal(mut bytes: BytesMut) -> Bytes {
+fn write_checksum(mut bytes: BytesMut) -> Bytes {
     let checksum = checksum(&bytes[CHECKSUM_BYTES..]);
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     bytes.freeze()
@@ -220,7 +220,7 @@ fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
     Some(part)
 }
 
-/// Replaces each key and value with the result of `part`, and updates the checksum.
+/// Replaces each key and value with the result of `replacement_for`, and updates the checksum.
 ///
 /// Returns `None` if the bytes are not valid records.
 ///
@@ -228,23 +228,23 @@ fn take_part<'a>(rest: &mut &'a [u8], is_key: bool) -> Option<&'a [u8]> {
 ///
 /// Panics if a replacement differs in length from the original.
 #[must_use]
-pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
+pub fn rewrite(bytes: &[u8], replacement_for: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
     let mut rewritten = BytesMut::from(bytes);
     let mut part_start =
         if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES } else { CHECKSUM_BYTES + LENGTH_BYTES };
     for old_part in parts(bytes)? {
-        rewritten[part_start..][..old_part.len()].copy_from_slice(&part(old_part));
+        rewritten[part_start..][..old_part.len()].copy_from_slice(&replacement_for(old_part));
         part_start += old_part.len() + LENGTH_BYTES;
     }
-    Some(seal(rewritten))
+    Some(write_checksum(rewritten))
 }
 
 /// Returns whether the checksum matches.
 #[must_use]
 pub fn is_sound(bytes: &[u8]) -> bool {
-    bytes
-        .split_first_chunk()
-        .is_some_and(|(stored_checksum, rest)| u64::from_le_bytes(*stored_checksum) == checksum(rest))
+    bytes.split_first_chunk().is_some_and(|(stored_checksum, checksummed_bytes)| {
+        u64::from_le_bytes(*stored_checksum) == checksum(checksummed_bytes)
+    })
 }
 
 /// Decodes the first `count` records.
@@ -267,10 +267,10 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
     for _ in 0..count {
         let key = match take_length(&mut rest)? {
             0 => None,
-            length_plus_one => Some(take(&mut rest, length_plus_one - 1)?),
+            length_plus_one => Some(take_bytes(&mut rest, length_plus_one - 1)?),
         };
         let length = take_length(&mut rest)?;
-        records.push(Record { key, value: take(&mut rest, length)? });
+        records.push(Record { key, value: take_bytes(&mut rest, length)? });
     }
     Ok(records)
 }
@@ -297,7 +297,7 @@ fn take_length(rest: &mut Bytes) -> Result<usize, RecordsError> {
     usize::try_from(length).map_err(|_| RecordsError::Count)
 }
 
-fn take(rest: &mut Bytes, length: usize) -> Result<Bytes, RecordsError> {
+fn take_bytes(rest: &mut Bytes, length: usize) -> Result<Bytes, RecordsError> {
     if length > rest.len() {
         return Err(RecordsError::Count);
     }

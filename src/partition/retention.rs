@@ -108,7 +108,7 @@ struct Chunk {
     /// Timestamp of its first batch, or of its last batch if the timestamps fall after this chunk.
     first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
-    latest: WallSeconds,
+    last_written_at: WallSeconds,
     /// Lowest of the earlier timestamps that are far above its own, or [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
     /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
@@ -122,7 +122,7 @@ impl Chunks {
     }
 
     /// Appends a batch of `length` bytes that was written just now, whatever its timestamp `time`.
-    pub(crate) fn push_new(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
+    pub(crate) fn push_uncommitted(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
         self.add(first, end, length, time, WallSeconds::UNKNOWN);
     }
 
@@ -142,11 +142,11 @@ impl Chunks {
             end,
             bytes,
             first_timestamp: timestamp,
-            latest: written_at,
+            last_written_at: written_at,
             contradicted_by,
             received_at: None,
         };
-        let is_before_last = timestamp < self.last_timestamp;
+        let has_timestamp_fallen = timestamp < self.last_timestamp;
         self.record_timestamps(&new_chunk);
         self.bytes += bytes;
         let bytes_max = chunk_limit(self.bytes, SMALL_CHUNK_BYTES);
@@ -156,7 +156,7 @@ impl Chunks {
         let can_merge = |last_chunk: &Chunk| {
             let is_within_span =
                 u64::from(timestamp.0.abs_diff(last_chunk.first_timestamp.0)) <= span_seconds_max;
-            let has_same_clock = !is_before_last && last_chunk.contradicted_by == contradicted_by;
+            let has_same_clock = !has_timestamp_fallen && last_chunk.contradicted_by == contradicted_by;
             last_chunk.bytes + bytes <= bytes_max && is_within_span && has_same_clock
         };
         match self.chunks.back_mut() {
@@ -164,7 +164,7 @@ impl Chunks {
                 last_chunk.end = end;
                 last_chunk.bytes += bytes;
                 last_chunk.received_at = None;
-                last_chunk.latest = last_chunk.latest.max(written_at);
+                last_chunk.last_written_at = last_chunk.last_written_at.max(written_at);
             }
             Some(_) | None => self.chunks.push_back(new_chunk),
         }
@@ -190,27 +190,29 @@ impl Chunks {
         earlier_timestamps.filter(is_far_above).fold(self.newest_timestamp, WallSeconds::min)
     }
 
-    /// Updates the timestamps of the index for the chunk `next`, which is about to be appended.
-    fn record_timestamps(&mut self, next: &Chunk) {
-        if next.first_timestamp < self.last_timestamp
-            && let Some(peak) =
+    /// Updates the timestamps of the index for the chunk `new_chunk`, which is about to be appended.
+    fn record_timestamps(&mut self, new_chunk: &Chunk) {
+        if new_chunk.first_timestamp < self.last_timestamp
+            && let Some(peak_chunk) =
                 self.chunks.iter_mut().rfind(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN)
         {
-            peak.first_timestamp = self.last_timestamp;
+            peak_chunk.first_timestamp = self.last_timestamp;
         }
-        if next.first_timestamp != WallSeconds::UNKNOWN {
-            self.newest_timestamp = self.newest_timestamp.max(next.first_timestamp);
-            self.last_timestamp = next.first_timestamp;
+        if new_chunk.first_timestamp != WallSeconds::UNKNOWN {
+            self.newest_timestamp = self.newest_timestamp.max(new_chunk.first_timestamp);
+            self.last_timestamp = new_chunk.first_timestamp;
             self.oldest_timestamp = Some(
-                self.oldest_timestamp.map_or(next.first_timestamp, |oldest| oldest.min(next.first_timestamp)),
+                self.oldest_timestamp
+                    .map_or(new_chunk.first_timestamp, |oldest| oldest.min(new_chunk.first_timestamp)),
             );
         }
-        if next.latest != WallSeconds::UNKNOWN {
+        if new_chunk.last_written_at != WallSeconds::UNKNOWN {
             // Earlier batches were written before this one.
-            for chunk in self.chunks.iter_mut().rev().take_while(|chunk| chunk.latest == WallSeconds::UNKNOWN)
+            for chunk in
+                self.chunks.iter_mut().rev().take_while(|chunk| chunk.last_written_at == WallSeconds::UNKNOWN)
             {
-                chunk.latest = next.latest;
-                chunk.contradicted_by = next.contradicted_by;
+                chunk.last_written_at = new_chunk.last_written_at;
+                chunk.contradicted_by = new_chunk.contradicted_by;
             }
         }
     }
@@ -220,8 +222,8 @@ impl Chunks {
         let newest_timestamp = self.newest_timestamp;
         self.chunks.reserve_exact(later_chunks.chunks.len());
         for mut chunk in later_chunks.chunks.iter().copied() {
-            if chunk.latest.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0 {
-                let earlier_contradiction = self.lowest_contradiction(chunk.latest);
+            if chunk.last_written_at.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0 {
+                let earlier_contradiction = self.lowest_contradiction(chunk.last_written_at);
                 let has_own_contradiction = chunk.contradicted_by != NO_CONTRADICTION;
                 chunk.contradicted_by = if has_own_contradiction {
                     earlier_contradiction.min(chunk.contradicted_by)
@@ -260,10 +262,10 @@ impl Chunks {
     pub fn were_written_by(&mut self, _wall: WallSeconds) {}
 
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
-    pub(crate) fn next_timestamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
-        let Some(wall) = wall else { return WallSeconds::UNKNOWN };
-        let is_within_skew = self.last_timestamp.0 <= wall.0.saturating_add(CLOCK_SKEW_MAX);
-        if is_within_skew { wall.max(self.last_timestamp) } else { wall }
+    pub(crate) fn next_timestamp(&self, wall_clock_time: Option<WallSeconds>) -> WallSeconds {
+        let Some(wall_clock_time) = wall_clock_time else { return WallSeconds::UNKNOWN };
+        let is_within_skew = self.last_timestamp.0 <= wall_clock_time.0.saturating_add(CLOCK_SKEW_MAX);
+        if is_within_skew { wall_clock_time.max(self.last_timestamp) } else { wall_clock_time }
     }
 
     /// Returns the timestamp of the last batch that has one.
@@ -351,9 +353,10 @@ impl Chunks {
         for chunk in self.chunks.iter().take_while(|chunk| keep.may_drop(chunk)) {
             remaining_bytes -= chunk.bytes;
             // A chunk was written no later than the first credible chunk at or after it.
-            credible_chunks.next_if(|credible_chunks| credible_chunks.end < chunk.end);
-            let written_at =
-                credible_chunks.peek().map_or(WallSeconds::UNKNOWN, |credible_chunks| credible_chunks.latest);
+            credible_chunks.next_if(|credible_chunk| credible_chunk.end < chunk.end);
+            let written_at = credible_chunks
+                .peek()
+                .map_or(WallSeconds::UNKNOWN, |credible_chunk| credible_chunk.last_written_at);
             if !keep.exceeds_size(remaining_bytes) && !keep.is_too_old(chunk, written_at) {
                 break;
             }
@@ -400,24 +403,24 @@ impl Keep {
 
     /// Returns whether nothing shows that the clock was wrong when this chunk was written.
     fn is_credible(&self, chunk: &Chunk) -> bool {
-        let Some(wall) = self.wall else { return true };
-        if chunk.latest == WallSeconds::UNKNOWN {
+        let Some(wall_clock_time) = self.wall else { return true };
+        if chunk.last_written_at == WallSeconds::UNKNOWN {
             return true;
         }
-        let is_future = |time: WallSeconds| wall.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
+        let is_future = |time: WallSeconds| wall_clock_time.0.saturating_add(CLOCK_SKEW_MAX) < time.0;
         let was_clock_behind = chunk.contradicted_by != NO_CONTRADICTION && !is_future(chunk.contradicted_by);
-        !is_future(chunk.latest) && !was_clock_behind
+        !is_future(chunk.last_written_at) && !was_clock_behind
     }
 
     fn is_too_old(&self, chunk: &Chunk, written_at: WallSeconds) -> bool {
         let Some(retention_seconds) = self.retention.seconds else { return false };
-        let held_until =
+        let expires_at =
             chunk.received_at.map(|received_at| received_at + Duration::from_secs(retention_seconds.into()));
-        if held_until.is_some_and(|until| until < self.now) {
+        if expires_at.is_some_and(|until| until < self.now) {
             return true;
         }
-        let Some(wall) = self.wall else { return false };
-        written_at.0.checked_add(retention_seconds).is_some_and(|kept_until| kept_until < wall.0)
+        let Some(wall_clock_time) = self.wall else { return false };
+        written_at.0.checked_add(retention_seconds).is_some_and(|kept_until| kept_until < wall_clock_time.0)
     }
 }
 
@@ -591,7 +594,7 @@ mod tests {
         let mut old = Chunks::default();
         let mut new = Chunks::default();
         old.push(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
-        new.push_new(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
+        new.push_uncommitted(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         for chunks in [&mut old, &mut new] {
             chunks.mark_received(Instant::ORIGIN);
         }

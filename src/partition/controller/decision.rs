@@ -32,19 +32,21 @@ impl Controller {
         let Some(record) = metadata.node(node) else {
             // A node that was removed from the Raft group may not have noticed it yet. It is not registered again.
             return match claimant {
-                Some(claimant) if observation.is_member => register(claimant, metadata),
+                Some(claimant) if observation.is_member => registration_verdict(claimant, metadata),
                 Some(_) | None => Verdict::Unknown,
             };
         };
         if let Some(claimant) = claimant {
             // Only one process at a time can lock the disk, so the previous process is gone.
-            let is_successor = claimant.process().token == record.token;
-            let is_duplicate =
-                !is_successor && watch.sender.as_ref().is_some_and(|sender| self.is_fresh(now, sender));
+            let has_same_disk = claimant.process().token == record.token;
+            let is_duplicate = !has_same_disk
+                && watch.registered_sender.as_ref().is_some_and(|sender| self.is_fresh(now, sender));
             match record.state {
                 NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
-                NodeState::Fenced if observation.is_member => return register(claimant, metadata),
-                NodeState::Active | NodeState::ShuttingDown if is_successor => {
+                NodeState::Fenced if observation.is_member => {
+                    return registration_verdict(claimant, metadata);
+                }
+                NodeState::Active | NodeState::ShuttingDown if has_same_disk => {
                     return Verdict::Fence(FenceReason::Restarted);
                 }
                 NodeState::Fenced | NodeState::Active | NodeState::ShuttingDown => {}
@@ -89,7 +91,7 @@ impl Controller {
         watch: &Watch,
         swim_state: Option<Life>,
     ) -> Verdict {
-        let Some(sender) = &watch.sender else { return Verdict::Away };
+        let Some(sender) = &watch.registered_sender else { return Verdict::Away };
         if !self.is_fresh(now, sender) {
             return Verdict::Away;
         }
@@ -100,12 +102,12 @@ impl Controller {
             return Verdict::Away;
         }
         let has_applied_registration = sender.heartbeat.applied.value() >= record.epoch.value();
-        if !has_applied_registration || watch.speed.lacks_state {
+        if !has_applied_registration || watch.fitness.lacks_state {
             return Verdict::Behind;
         }
         // The time since the last heartbeat does not count.
         let steady_time = sender.received_at.saturating_since(sender.steady_since);
-        let remaining_hold = self.hold(now, record, watch).saturating_sub(steady_time);
+        let remaining_hold = self.unfence_hold_for(now, record, watch).saturating_sub(steady_time);
         if remaining_hold.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining_hold) }
     }
 
@@ -120,7 +122,7 @@ impl Controller {
         let fence_delay = self.settings.fence_delay;
         let silence_max = self.settings.silence_max;
         let silence = self.silence(now, watch);
-        let is_leaving = watch.sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
+        let is_leaving = watch.registered_sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
         let is_stopping = record.state == NodeState::ShuttingDown;
         let has_left = swim_state == Some(Life::Left);
         if is_stopping {
@@ -136,7 +138,9 @@ impl Controller {
         if silence >= timeout {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
-        if watch.speed.lacks_state && watch.unfit.since.is_some_and(|since| since + silence_max <= now) {
+        if watch.fitness.lacks_state
+            && watch.unfit_periods.since.is_some_and(|since| since + silence_max <= now)
+        {
             // Released clients decode the metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
@@ -146,13 +150,14 @@ impl Controller {
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
     pub(super) fn silence(&self, now: Instant, watch: &Watch) -> Duration {
-        let silent_since =
-            watch.last_heartbeat().map_or(self.since, |received_at| received_at.max(self.since));
+        let silent_since = watch
+            .last_heartbeat()
+            .map_or(self.observing_since, |received_at| received_at.max(self.observing_since));
         now.saturating_since(silent_since)
     }
 
     /// Returns how long a fenced node must send heartbeats before it is unfenced.
-    pub(super) fn hold(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
+    pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
         let settings = &self.settings;
         let flap_count = watch.flaps_now(now, settings.calm);
         if flap_count == 0 && record.reason == FenceReason::New {
@@ -188,7 +193,7 @@ impl Controller {
             hint: observed.hint,
             fenced_for: watch.fenced_for(now),
             flaps: watch.flaps_now(now, self.settings.calm),
-            hold: record.map_or(Duration::ZERO, |record| self.hold(now, record, watch)),
+            hold: record.map_or(Duration::ZERO, |record| self.unfence_hold_for(now, record, watch)),
             replace_after: self.settings.replace_after,
             is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observation),
             is_braking: self.is_braking,
@@ -220,7 +225,7 @@ impl Controller {
                 Some(Command::FenceNode { node, epoch, seen: record_version, reason: *reason })
             }
             Verdict::Unfence => {
-                let applied = watch.sender.as_ref()?.heartbeat.applied;
+                let applied = watch.registered_sender.as_ref()?.heartbeat.applied;
                 Some(Command::UnfenceNode { node, epoch, seen: record_version, applied })
             }
             Verdict::Relieve => Some(Command::BeginShutdown { node, epoch, seen: record_version }),
@@ -241,7 +246,7 @@ impl Controller {
 }
 
 /// Returns the verdict for an unregistered process. A registration that the metadata would reject is not proposed.
-fn register(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
+fn registration_verdict(claimant: &HeartbeatSender, metadata: &Metadata) -> Verdict {
     let supports_level = claimant.heartbeat.registration.features >= metadata.feature_level();
     if supports_level { Verdict::Register } else { Verdict::Outdated }
 }

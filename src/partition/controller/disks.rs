@@ -75,7 +75,7 @@ pub(super) struct Disks {
     /// The nodes that have responded since the last search.
     responsive_nodes: BTreeSet<NodeId>,
     /// The leader's log of each partition.
-    sources: SortedMap<PartitionId, SourceLog>,
+    leader_logs: SortedMap<PartitionId, SourceLog>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
     /// Pairs of a source and a target between which a copy has failed.
@@ -141,7 +141,7 @@ impl Disks {
         // A report covers the two lists of its query.
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
-                self.sources.insert(id, SourceLog { log, reported_at: now });
+                self.leader_logs.insert(id, SourceLog { log, reported_at: now });
             } else if let Some(copy) = self.copies.get_mut(&(id, node))
                 && copy.log.end != log.end
             {
@@ -151,7 +151,7 @@ impl Disks {
     }
 
     /// Tracks the copies of these partitions. A copy that no node reports on counts as advancing while its nodes are active.
-    pub(super) fn track(
+    pub(super) fn track_copies(
         &mut self,
         now: Instant,
         reassigning: &[(PartitionId, &Partition)],
@@ -189,7 +189,7 @@ impl Disks {
         if !self.is_connected {
             return;
         }
-        self.sources.retain(|_, source| {
+        self.leader_logs.retain(|_, source| {
             now < source.reported_at + heartbeat_interval.saturating_mul(EXPIRY_HEARTBEATS)
         });
         self.nodes.retain(|node, _| metadata.is_active(*node));
@@ -204,7 +204,7 @@ impl Disks {
             }
         }
         let is_stale = |id: &&PartitionId| {
-            self.sources.get(*id).is_none_or(|source| {
+            self.leader_logs.get(*id).is_none_or(|source| {
                 source.reported_at + heartbeat_interval.saturating_mul(REFRESH_HEARTBEATS) <= now
             })
         };
@@ -223,7 +223,7 @@ impl Disks {
     /// Forgets the reports, which would be outdated when the next move begins.
     pub(super) fn clear_reports(&mut self) {
         self.nodes.clear();
-        self.sources.clear();
+        self.leader_logs.clear();
         self.copies.clear();
         self.responsive_nodes.clear();
     }
@@ -246,7 +246,7 @@ impl Disks {
         target: NodeId,
         metadata: &Metadata,
     ) -> bool {
-        let has_size = self.sources.contains_key(&id) || self.expects_no_report(source, metadata);
+        let has_size = self.leader_logs.contains_key(&id) || self.expects_no_report(source, metadata);
         let has_capacity_report = self.nodes.get(&target).is_some_and(|disk| disk.has_reported);
         has_size && (has_capacity_report || self.expects_no_report(target, metadata))
     }
@@ -323,7 +323,7 @@ impl Disks {
     }
 
     pub(super) fn is_damaged(&self, id: PartitionId) -> bool {
-        self.sources.get(&id).is_some_and(|source| source.log.is_damaged)
+        self.leader_logs.get(&id).is_some_and(|source| source.log.is_damaged)
     }
 
     pub(super) fn is_full(&self, node: NodeId) -> bool {
@@ -346,7 +346,7 @@ impl Disks {
     }
 
     fn partition_bytes(&self, id: PartitionId) -> u64 {
-        self.sources.get(&id).map_or(0, |source| source.log.bytes)
+        self.leader_logs.get(&id).map_or(0, |source| source.log.bytes)
     }
 
     /// Returns whether no report is expected of a node.

@@ -22,14 +22,14 @@ const FAILBACK_FACTOR_MAX: u32 = 64;
 
 impl Controller {
     /// Records what the nodes report about their fitness to lead.
-    pub(crate) fn set_speeds(&mut self, now: Instant, speed_of: &dyn Fn(NodeId) -> Speed) {
+    pub(crate) fn set_speeds(&mut self, now: Instant, fitness_of: &dyn Fn(NodeId) -> Speed) {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
-        for (node, Watch { speed, unfit: unfit_periods, .. }) in &mut self.watches {
-            *speed = speed_of(*node);
+        for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
+            *fitness = fitness_of(*node);
             if unfit_periods.ineligible_until + self.settings.calm <= now {
                 unfit_periods.count = 0;
             }
-            if speed.takeover_delay_max.is_some() {
+            if fitness.takeover_delay_max.is_some() {
                 unfit_periods.since.get_or_insert(now);
             } else {
                 unfit_periods.since = None;
@@ -54,8 +54,8 @@ impl Controller {
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit_node: NodeId) {
         let delay = self.settings.silence_max;
-        let slow_speed = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
-        self.set_speeds(now, &|node| if node == unfit_node { slow_speed } else { Speed::default() });
+        let unfit_report = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
+        self.set_speeds(now, &|node| if node == unfit_node { unfit_report } else { Speed::default() });
     }
 
     /// Handles a change of a partition, which may have taken the leadership from its preferred leader.
@@ -85,7 +85,7 @@ impl Controller {
                 Some(interrupted) if interrupted.node == node => interrupted,
                 Some(_) | None => LeaderRebalance { node, last_examined: None, leads_all_preferred: true },
             };
-            let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit.is_sustained);
+            let is_unfit = self.watches.get(&node).is_some_and(|watch| watch.unfit_periods.is_sustained);
             if is_unfit {
                 rebalance.leads_all_preferred = false;
             }
@@ -133,9 +133,9 @@ impl Controller {
         let is_due = |(node, watch): &(&NodeId, &Watch)| {
             let has_waited = watch.active_for(now).is_some_and(|active_for| active_for >= failback_delay);
             // A draining node regains no leadership, but a reassignment to it must end before its replica can move on.
-            let is_back =
+            let has_returned =
                 has_waited && (may_take_over(now, **node, watch, metadata) || is_draining(**node, metadata));
-            watch.unfit.is_sustained || (is_back && !watch.leads_all_preferred)
+            watch.unfit_periods.is_sustained || (has_returned && !watch.leads_all_preferred)
         };
         let mut nodes: Vec<NodeId> = self.watches.iter().filter(is_due).map(|(node, _)| *node).collect();
         if let Some(interrupted) = self.rebalance {
@@ -155,10 +155,10 @@ impl Controller {
         partition: &Partition,
         metadata: &Metadata,
     ) -> Option<NodeId> {
-        let delay_limit = self.watches.get(&leader)?.speed.takeover_delay_max?;
+        let delay_limit = self.watches.get(&leader)?.fitness.takeover_delay_max?;
         let is_fitter = |node: &NodeId| {
             self.watches.get(node).is_some_and(|watch| {
-                watch.speed.delay < delay_limit && may_take_over(now, *node, watch, metadata)
+                watch.fitness.delay < delay_limit && may_take_over(now, *node, watch, metadata)
             })
         };
         let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
@@ -185,7 +185,7 @@ fn complete_reassignment(id: PartitionId, partition: &Partition, metadata: &Meta
 
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
 fn may_take_over(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
-    let is_fit = watch.unfit.since.is_none() && watch.unfit.ineligible_until <= now;
+    let is_fit = watch.unfit_periods.since.is_none() && watch.unfit_periods.ineligible_until <= now;
     is_fit && watch.active_for(now).is_some() && metadata.node(node).is_some()
 }
 

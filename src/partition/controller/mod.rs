@@ -115,7 +115,7 @@ pub type Beat = Heartbeat;
 pub type Sight = NodeObservation;
 
 use self::disks::Disks;
-use self::progress::Moves;
+use self::progress::MoverState;
 use self::verdict::seems_failed;
 use self::watch::Watch;
 use super::metadata::{Command, Delta, Metadata, NodeState, Outcome, Refusal};
@@ -284,7 +284,8 @@ pub struct Review {
 pub struct Controller {
     settings: Settings,
     /// Time at which this node became leader or resumed after a pause. Earlier silence of a node does not count.
-    since: Instant,
+    #[serde(rename = "since")]
+    observing_since: Instant,
     /// Time of the last review.
     reviewed_at: Instant,
     watches: SortedMap<NodeId, Watch>,
@@ -296,7 +297,7 @@ pub struct Controller {
     is_braking: bool,
     /// Node whose leaderships are being examined.
     rebalance: Option<LeaderRebalance>,
-    moves: Moves,
+    moves: MoverState,
     disks: Disks,
 }
 
@@ -306,14 +307,14 @@ impl Controller {
     pub fn start(settings: Settings, now: Instant) -> Controller {
         Controller {
             settings,
-            since: now,
+            observing_since: now,
             reviewed_at: now,
             watches: SortedMap::new(),
             pending_commands: SortedMap::new(),
             recent_fencings: VecDeque::new(),
             is_braking: false,
             rebalance: None,
-            moves: Moves::default(),
+            moves: MoverState::default(),
             disks: Disks::default(),
         }
     }
@@ -346,13 +347,13 @@ impl Controller {
             Err(refusal) => {
                 // The rejection of an operator's command says nothing about the targets of a plan.
                 let is_own_command =
-                    subject(command).is_some_and(|subject| self.pending_commands.contains_key(&subject));
+                    subject_of(command).is_some_and(|subject| self.pending_commands.contains_key(&subject));
                 if is_own_command {
                     self.moves.record_refusal(command, refusal);
                 }
             }
             Ok(_) => {
-                if let Some(subject) = subject(command) {
+                if let Some(subject) = subject_of(command) {
                     self.pending_commands.remove(&subject);
                 }
             }
@@ -437,7 +438,7 @@ impl Controller {
         let was_paused = now.saturating_since(self.reviewed_at)
             > self.settings.beat_interval.saturating_mul(PAUSE_HEARTBEATS);
         if was_paused {
-            self.since = now;
+            self.observing_since = now;
         }
         self.reviewed_at = now;
         self.pending_commands.retain(|_, command| command.retry_at > now);
@@ -493,8 +494,11 @@ impl Controller {
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
     /// later.
     fn update_circuit_breaker(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
-        let window = self.settings.silence_max;
-        while self.recent_fencings.front().is_some_and(|fenced_at| now.saturating_since(*fenced_at) > window)
+        let fencing_window = self.settings.silence_max;
+        while self
+            .recent_fencings
+            .front()
+            .is_some_and(|fenced_at| now.saturating_since(*fenced_at) > fencing_window)
         {
             self.recent_fencings.pop_front();
         }
@@ -517,7 +521,7 @@ impl Controller {
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.
     fn track_command(&mut self, now: Instant, command: &Command) -> bool {
-        let Some(subject) = subject(command) else { return true };
+        let Some(subject) = subject_of(command) else { return true };
         if self.pending_commands.contains_key(&subject) {
             return false;
         }
@@ -527,7 +531,7 @@ impl Controller {
     }
 }
 
-fn subject(command: &Command) -> Option<Subject> {
+fn subject_of(command: &Command) -> Option<Subject> {
     match command {
         Command::RegisterNode(registration) => Some(Subject::Node(registration.node)),
         Command::FenceNode { node, .. }

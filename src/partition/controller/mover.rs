@@ -38,7 +38,7 @@ impl Controller {
         }
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
         let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_MAX).collect();
-        self.disks.track(now, &reassigning, metadata);
+        self.disks.track_copies(now, &reassigning, metadata);
         if plan.is_none() && reassigning.is_empty() && self.moves.repairs.is_empty() {
             self.disks.clear_reports();
             return Vec::new();
@@ -48,7 +48,7 @@ impl Controller {
         if let Some(plan) = plan
             && plan.is_cancelled
         {
-            return self.revert(now, plan, metadata);
+            return self.revert_plan(now, plan, metadata);
         }
         let mut commands = self.cancel_failed(now, &reassigning, metadata);
         self.drop_needless_repairs(metadata);
@@ -94,11 +94,11 @@ impl Controller {
                 timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
-                let stalled_since = self.since.max(*advanced_at);
-                self.disks.would_fill(*node) || stalled_since + timeout <= self.moves.current_at(now)
+                let stalled_since = self.observing_since.max(*advanced_at);
+                self.disks.would_fill(*node) || stalled_since + timeout <= self.moves.metadata_current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
-            let cancel = cancel_command(*id, metadata).or_else(|| exclude_command(*id, target, metadata));
+            let cancel = cancel_command(*id, metadata).or_else(|| drop_target_command(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
                 && !is_damaged
@@ -166,8 +166,8 @@ impl Controller {
             matches!(status, Status::Blocked(MoveObstacle::NoLeader | MoveObstacle::OutOfSync(_)))
         };
         let blocked_since = *self.moves.blocked_since.get_or_insert(now);
-        let waiting_since = self.since.max(blocked_since);
-        let has_waited = waiting_since + self.settings.plan_patience <= self.moves.current_at(now);
+        let waiting_since = self.observing_since.max(blocked_since);
+        let has_waited = waiting_since + self.settings.plan_patience <= self.moves.metadata_current_at(now);
         if remaining_statuses.values().all(is_skippable) || has_waited {
             return self.moves.finish_part(now, plan);
         }
@@ -197,7 +197,7 @@ impl Controller {
         let mut candidate_steps = Vec::new();
         for ((partition, target), state) in targets.into_iter().zip(&states) {
             if let Some(state) = state {
-                candidate_steps.push(Step { partition, state: state.now(), target });
+                candidate_steps.push(Step { partition, state: state.as_step_input(), target });
             }
         }
         let mut admitted_count = 0;
@@ -220,7 +220,7 @@ impl Controller {
     }
 
     /// Cancels the reassignments of a canceled plan, and then ends it.
-    fn revert(&mut self, now: Instant, plan: &ActivePlan, metadata: &Metadata) -> Vec<Command> {
+    fn revert_plan(&mut self, now: Instant, plan: &ActivePlan, metadata: &Metadata) -> Vec<Command> {
         let changes = self.moves.current_part(plan).iter();
         let cancellations = changes.filter_map(|change| cancel_command(change.partition, metadata));
         let commands: Vec<Command> = cancellations.take(REASSIGNMENTS_AT_ONCE).collect();
@@ -285,7 +285,7 @@ fn cancel_command(id: PartitionId, metadata: &Metadata) -> Option<Command> {
 }
 
 /// Returns the command that ends the copy to one node, but keeps all complete replicas and the other copies.
-fn exclude_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
+fn drop_target_command(id: PartitionId, failed_node: NodeId, metadata: &Metadata) -> Option<Command> {
     let partition = metadata.partition(id)?;
     let stays = |node: &NodeId| partition.target().contains(node) || partition.in_sync.contains(node);
     let mut target = partition.replicas.clone();

@@ -19,7 +19,7 @@ const CHANGES_PER_PART: usize = 4096;
 
 /// The state of the search for repairs, and of the mover.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Moves {
+pub(super) struct MoverState {
     /// The goal at the last review.
     pub(super) goal: Goal,
     /// The latest plan at the last review.
@@ -34,7 +34,7 @@ pub(super) struct Moves {
     pub(super) next_search_at: Instant,
     /// The changes of the last search that are not done yet.
     pub(super) repairs: SortedMap<PartitionId, Change>,
-    pub(super) draft: Option<Draft>,
+    pub(super) draft: Option<PlanDraft>,
     pub(super) foreign_plan: Option<ForeignPlan>,
     /// How far the metadata lags behind the log, if it does.
     lag: Option<Lag>,
@@ -81,13 +81,13 @@ struct Lag {
 
 /// A plan of this controller that is not completely submitted.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Draft {
+pub(super) struct PlanDraft {
     pub(super) changes: Vec<Change>,
     /// Whether a part of it is submitted.
     pub(super) has_begun: bool,
 }
 
-impl Moves {
+impl MoverState {
     /// Records the indexes of the controller's node before a review.
     pub(super) fn record_indexes(&mut self, now: Instant, applied: LogIndex, commit: LogIndex) {
         self.lag = match self.lag {
@@ -103,7 +103,7 @@ impl Moves {
     /// Returns the time up to which the metadata is known to be current.
     ///
     /// Timeouts are measured against it, because a move that seems stuck may have ended in entries that are not applied yet.
-    pub(super) fn current_at(&self, now: Instant) -> Instant {
+    pub(super) fn metadata_current_at(&self, now: Instant) -> Instant {
         self.lag.map_or(now, |lag| lag.current_at)
     }
 
@@ -154,7 +154,7 @@ impl Moves {
         self.refused.contains_key(&id) || self.abandoned.contains(&id)
     }
 
-    pub(super) fn skipped(&self) -> BTreeSet<PartitionId> {
+    pub(super) fn skipped_by_plan(&self) -> BTreeSet<PartitionId> {
         self.refused.keys().chain(&self.abandoned).copied().collect()
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::goal::Goal;
-use super::progress::Draft;
+use super::progress::PlanDraft;
 use super::search::{Repairs, Search, SearchState, find_repairs};
 use super::{Controller, NodeObservation};
 use crate::base::id::NodeId;
@@ -46,7 +46,7 @@ impl Controller {
         Some(Search {
             goal: self.moves.goal.clone(),
             disks: self.disks.clone(),
-            skipped: self.moves.skipped(),
+            skipped_by_plan: self.moves.skipped_by_plan(),
             metadata: metadata.share(),
         })
     }
@@ -74,13 +74,13 @@ impl Controller {
         metadata: &Metadata,
         observation: &dyn Fn(NodeId) -> NodeObservation,
     ) -> bool {
-        let timeout = self.settings.replace_after;
+        let replace_after = self.settings.replace_after;
         let fenced_for = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
-        let is_fetching = self.watches.get(&node).is_some_and(|watch| watch.speed.lacks_state);
-        let is_replacement_enabled = !timeout.is_zero();
+        let is_fetching_state = self.watches.get(&node).is_some_and(|watch| watch.fitness.lacks_state);
+        let is_replacement_enabled = !replace_after.is_zero();
         let has_timed_out = is_replacement_enabled
-            && !is_fetching
-            && fenced_for.is_some_and(|fenced_for| fenced_for >= timeout);
+            && !is_fetching_state
+            && fenced_for.is_some_and(|fenced_for| fenced_for >= replace_after);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
         let is_superseded = fenced_for.is_some() && self.moves.superseded.contains(&node);
         is_draining || has_timed_out || is_superseded || !observation(node).is_member
@@ -119,7 +119,7 @@ impl Controller {
             self.adopt_repairs(find_repairs(
                 &self.moves.goal.compare(metadata),
                 &self.disks,
-                &self.moves.skipped(),
+                &self.moves.skipped_by_plan(),
             ));
         } else {
             self.moves.search = SearchState::Requested;
@@ -137,7 +137,7 @@ impl Controller {
             let Some(watch) = self.watches.get(node) else { return false };
             let is_fenced_too_long =
                 watch.fenced_for(now).is_some_and(|fenced_for| fenced_for >= self.settings.plan_patience);
-            is_fenced_too_long && !watch.speed.lacks_state
+            is_fenced_too_long && !watch.fitness.lacks_state
         };
         Goal {
             evacuating: nodes()
@@ -175,7 +175,7 @@ impl Controller {
         self.moves.repairs.clear();
         self.disks.reset_liveness();
         if is_plan {
-            self.moves.draft = Some(Draft { changes, has_begun: false });
+            self.moves.draft = Some(PlanDraft { changes, has_begun: false });
         } else {
             self.moves.repairs.extend(changes.into_iter().map(|change| (change.partition, change)));
         }

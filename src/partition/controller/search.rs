@@ -44,7 +44,7 @@ pub(crate) struct Search {
     pub(super) goal: Goal,
     pub(super) disks: Disks,
     /// Partitions that the active plan leaves out.
-    pub(super) skipped: BTreeSet<PartitionId>,
+    pub(super) skipped_by_plan: BTreeSet<PartitionId>,
     pub(super) metadata: Shared,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Repairs {
 impl Search {
     pub(crate) fn run(self) -> Repairs {
         let metadata = self.metadata.into();
-        find_repairs(&self.goal.compare(&metadata), &self.disks, &self.skipped)
+        find_repairs(&self.goal.compare(&metadata), &self.disks, &self.skipped_by_plan)
     }
 }
 
@@ -67,12 +67,13 @@ impl Search {
 pub(super) fn find_repairs(
     comparison: &Comparison<'_>,
     disks: &Disks,
-    skipped: &BTreeSet<PartitionId>,
+    skipped_by_plan: &BTreeSet<PartitionId>,
 ) -> Repairs {
     let Comparison { goal, metadata, .. } = *comparison;
-    let (nodes, mut placements) = planner_input(comparison, &planned_targets(comparison, disks, skipped));
+    let (nodes, mut placements) =
+        planner_input(comparison, &planned_targets(comparison, disks, skipped_by_plan));
     let mut projected_disks = disks.clone();
-    let mut changes = solve(&nodes, &placements, metadata, &mut |id, node| {
+    let mut changes = plan_safe_changes(&nodes, &placements, metadata, &mut |id, node| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
         let fits = leader.is_some_and(|leader| projected_disks.obstacle(id, leader, node).is_none());
         if fits {
@@ -95,7 +96,7 @@ pub(super) fn find_repairs(
     });
     // The partitions that are left fit nowhere. They are planned regardless of free space.
     let admit_all = &mut |_, _| true;
-    changes.extend(solve(&nodes, &placements, metadata, admit_all));
+    changes.extend(plan_safe_changes(&nodes, &placements, metadata, admit_all));
     let isr_size =
         |change: &Change| metadata.partition(change.partition).map(|partition| partition.in_sync.len());
     // Changes that can start come first, and among them the partitions with the smallest ISR.
@@ -108,11 +109,11 @@ pub(super) fn find_repairs(
 fn planned_targets<'a>(
     comparison: &Comparison<'a>,
     disks: &Disks,
-    skipped: &BTreeSet<PartitionId>,
+    skipped_by_plan: &BTreeSet<PartitionId>,
 ) -> SortedMap<PartitionId, &'a [NodeId]> {
     let Comparison { goal, metadata, .. } = *comparison;
     let is_pending = |change: &&Change| {
-        !skipped.contains(&change.partition)
+        !skipped_by_plan.contains(&change.partition)
             && !change.to.iter().any(|node| goal.evacuating.contains(node))
             && !matches!(status(change, metadata, disks), Status::Finished | Status::Blocked(_))
     };
@@ -157,7 +158,7 @@ fn planner_input(
 }
 
 /// Runs the planner, and returns those of its changes that lose no redundancy, in ascending order.
-fn solve(
+fn plan_safe_changes(
     nodes: &[PlanNode],
     placements: &[Placement],
     metadata: &Metadata,

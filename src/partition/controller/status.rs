@@ -35,7 +35,7 @@ impl<'a> PartitionState<'a> {
         Some(PartitionState { partition, adding: partition.adding().collect(), min_in_sync })
     }
 
-    pub(super) fn now(&self) -> steps::Now<'_> {
+    pub(super) fn as_step_input(&self) -> steps::Now<'_> {
         steps::Now {
             replicas: &self.partition.replicas,
             adding: &self.adding,
@@ -53,7 +53,7 @@ pub(super) fn status(change: &Change, metadata: &Metadata, disks: &Disks) -> Sta
     if let Some(target) = redirected_target(change, partition, metadata, disks) {
         return status_of_start(change.partition, partition, target, metadata, disks);
     }
-    match steps::change_progress(change, &state.now()) {
+    match steps::change_progress(change, &state.as_step_input()) {
         ChangeProgress::Done | ChangeProgress::Stale => Status::Finished,
         ChangeProgress::UnderWay => {
             reassignment_obstacle(partition, metadata, disks).map_or(Status::UnderWay, Status::Blocked)
@@ -158,5 +158,5 @@ pub fn schedule(
     let partition_ids = plan.changes.iter().map(|change| change.partition).filter(|id| !is_refused(*id));
     let states: SortedMap<_, _> =
         partition_ids.filter_map(|id| Some((id, PartitionState::of(id, metadata)?))).collect();
-    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::now), limits)
+    steps::next(&plan.changes, |id| states.get(&id).map(PartitionState::as_step_input), limits)
 }

@@ -66,7 +66,7 @@ pub(super) struct UnfitPeriods {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Watch {
     /// The process that is registered in the metadata.
-    pub sender: Option<HeartbeatSender>,
+    pub registered_sender: Option<HeartbeatSender>,
     /// Another process that sends heartbeats with the same ID: a later one, or one with another disk.
     pub claimant: Option<HeartbeatSender>,
     /// Number of recent fencings, as of `last_fenced_at`.
@@ -75,8 +75,8 @@ pub(super) struct Watch {
     pub last_fenced_at: Option<Instant>,
     /// Whether the node leads all partitions that it is preferred for.
     pub leads_all_preferred: bool,
-    pub speed: Speed,
-    pub unfit: UnfitPeriods,
+    pub fitness: Speed,
+    pub unfit_periods: UnfitPeriods,
     fenced_since: Option<Instant>,
     active_since: Option<Instant>,
 }
@@ -100,7 +100,7 @@ impl Watch {
             // arrived late.
             return;
         }
-        let slot = if registered == Some(process) { &mut self.sender } else { &mut self.claimant };
+        let slot = if registered == Some(process) { &mut self.registered_sender } else { &mut self.claimant };
         let steady_since = match slot {
             Some(previous)
                 if previous.process() == process
@@ -138,11 +138,11 @@ impl Watch {
     /// This must precede its next heartbeat, which its earlier claim would otherwise overwrite.
     fn reclassify_senders(&mut self, record: &NodeRecord) {
         let registered = Process::of_record(record);
-        if self.sender.as_ref().is_some_and(|sender| sender.process() != registered) {
-            self.sender = None;
+        if self.registered_sender.as_ref().is_some_and(|sender| sender.process() != registered) {
+            self.registered_sender = None;
         }
         if let Some(claimant) = self.claimant.take_if(|claimant| claimant.process() == registered) {
-            self.sender = Some(claimant);
+            self.registered_sender = Some(claimant);
         }
         if self.claimant.as_ref().is_some_and(|claimant| is_predecessor(claimant.process(), record)) {
             self.claimant = None;
@@ -153,7 +153,7 @@ impl Watch {
     pub(super) fn record_fencing(&mut self, now: Instant, half_life: Duration) {
         self.flaps = self.flaps_now(now, half_life).saturating_add(1).min(FLAPS_MAX);
         self.last_fenced_at = Some(now);
-        if let Some(sender) = &mut self.sender {
+        if let Some(sender) = &mut self.registered_sender {
             sender.steady_since = now;
         }
     }
@@ -169,7 +169,7 @@ impl Watch {
 
     /// Returns the time of the last heartbeat of the process that is registered in the metadata.
     pub(super) fn last_heartbeat(&self) -> Option<Instant> {
-        self.sender.as_ref().map(|sender| sender.received_at)
+        self.registered_sender.as_ref().map(|sender| sender.received_at)
     }
 
     /// Returns how long the node has been fenced, as far as this controller has seen.
@@ -183,8 +183,11 @@ impl Watch {
     }
 
     pub(super) fn has_recent_heartbeat(&self, now: Instant) -> bool {
-        let received_at =
-            [&self.sender, &self.claimant].into_iter().flatten().map(|sender| sender.received_at).max();
+        let received_at = [&self.registered_sender, &self.claimant]
+            .into_iter()
+            .flatten()
+            .map(|sender| sender.received_at)
+            .max();
         received_at.is_some_and(|received_at| now.saturating_since(received_at) < UNREGISTERED_TIMEOUT)
     }
 }

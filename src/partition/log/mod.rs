@@ -197,10 +197,10 @@ impl<T> Logs<T> {
         self.by_partition.insert(partition, log);
     }
 
-    /// Returns the same logs, with the records of each batch converted by `records`.
+    /// Returns the same logs, with the records of each batch converted by `convert`.
     #[must_use]
-    pub fn map<U>(&self, records: impl Fn(&T) -> U) -> Logs<U> {
-        let convert_entry = |entry: &Entry<T>| entry.with(records(&entry.records));
+    pub fn map<U>(&self, convert: impl Fn(&T) -> U) -> Logs<U> {
+        let convert_entry = |entry: &Entry<T>| entry.with(convert(&entry.records));
         let convert_log = |(partition, log): (&PartitionId, &Log<T>)| {
             let Log { start, end, high_watermark, .. } = *log;
             let batches = log.batches.iter().map(convert_entry).collect();

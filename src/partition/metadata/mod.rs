@@ -122,9 +122,9 @@ pub struct Metadata {
     /// Partitions that are being reassigned; derived.
     reassigning: BTreeSet<PartitionId>,
     /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
-    lagging: SortedMap<NodeId, usize>,
+    lagging_counts: SortedMap<NodeId, usize>,
     /// Number of partitions; derived.
-    partitions: usize,
+    partition_count: usize,
     /// Changes made by the command in progress.
     deltas: Vec<Delta>,
 }
@@ -185,8 +185,8 @@ impl Default for Metadata {
             partitions_by_node: SortedMap::new(),
             leaderless: BTreeSet::new(),
             reassigning: BTreeSet::new(),
-            lagging: SortedMap::new(),
-            partitions: 0,
+            lagging_counts: SortedMap::new(),
+            partition_count: 0,
             deltas: Vec::new(),
         }
     }
@@ -332,7 +332,7 @@ impl Metadata {
     /// Returns the number of partitions.
     #[must_use]
     pub fn partitions(&self) -> usize {
-        self.partitions
+        self.partition_count
     }
 
     /// Returns how many partitions the last command has examined or changed, at most. `partition_count_before` is the number of partitions
@@ -354,8 +354,8 @@ impl Metadata {
             Delta::Partition(_) => 1,
             Delta::TopicGone(_) | Delta::MayHaveLost(_) | Delta::Plan | Delta::FeatureLevel => 0,
         };
-        let changed_count: usize = deltas.iter().map(examined_for).sum();
-        changed_count + alteration_count + partition_count_before.abs_diff(self.partitions)
+        let examined_count: usize = deltas.iter().map(examined_for).sum();
+        examined_count + alteration_count + partition_count_before.abs_diff(self.partition_count)
     }
 
     /// Iterates over the partitions that are being reassigned.
@@ -427,7 +427,7 @@ impl Metadata {
 
     /// Returns the number of partitions for which a node [lags](Partition::lagging).
     pub(crate) fn lagging_count(&self, node: NodeId) -> usize {
-        self.lagging.get(&node).copied().unwrap_or_default()
+        self.lagging_counts.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns the number of replicas on a node.
@@ -501,7 +501,8 @@ impl Metadata {
         let sets_match = rebuilt.partitions_by_node == self.partitions_by_node
             && rebuilt.leaderless == self.leaderless
             && rebuilt.reassigning == self.reassigning;
-        let counts_match = rebuilt.lagging == self.lagging && rebuilt.partitions == self.partitions;
+        let counts_match =
+            rebuilt.lagging_counts == self.lagging_counts && rebuilt.partition_count == self.partition_count;
         if sets_match && counts_match {
             Ok(())
         } else {
@@ -513,7 +514,7 @@ impl Metadata {
     fn with_indexes(state: State) -> Metadata {
         let mut metadata = Metadata { state, ..Metadata::default() };
         for (topic, topic_record) in &metadata.state.topics {
-            metadata.partitions += topic_record.partitions.len();
+            metadata.partition_count += topic_record.partitions.len();
             for (number, partition) in (0..).zip(&topic_record.partitions) {
                 let id = PartitionId { topic: *topic, number };
                 for node in &partition.replicas {
@@ -522,7 +523,7 @@ impl Metadata {
                 if partition.leader.is_none() {
                     metadata.leaderless.insert(id);
                 }
-                partition.count_lagging(&mut metadata.lagging);
+                partition.count_lagging(&mut metadata.lagging_counts);
                 if partition.reassignment.is_some() {
                     metadata.reassigning.insert(id);
                 }

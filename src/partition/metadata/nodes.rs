@@ -94,7 +94,7 @@ impl Metadata {
         expected_version: LogIndex,
         reason: FenceReason,
     ) -> Result<Outcome, Refusal> {
-        let record = self.record_in_session(node, epoch)?;
+        let record = self.record_at_epoch(node, epoch)?;
         // A failed disk is reported even if the node is already fenced for another reason.
         let is_new_disk_failure = reason == FenceReason::Disk && record.reason != FenceReason::Disk;
         if record.state == NodeState::Fenced && !is_new_disk_failure {
@@ -118,7 +118,7 @@ impl Metadata {
         expected_version: LogIndex,
         applied: LogIndex,
     ) -> Result<Outcome, Refusal> {
-        let record = self.record_in_session(node, epoch)?;
+        let record = self.record_at_epoch(node, epoch)?;
         match record.state {
             NodeState::Active => return Ok(Outcome::Same),
             NodeState::ShuttingDown => return Err(Refusal::NodeIsNotFenced(node)),
@@ -146,7 +146,7 @@ impl Metadata {
         epoch: NodeEpoch,
         expected_version: LogIndex,
     ) -> Result<Outcome, Refusal> {
-        let record = self.record_in_session(node, epoch)?;
+        let record = self.record_at_epoch(node, epoch)?;
         match record.state {
             NodeState::ShuttingDown => return Ok(Outcome::Same),
             NodeState::Fenced => return Err(Refusal::NodeIsNotActive(node)),
@@ -203,7 +203,7 @@ impl Metadata {
     }
 
     pub(super) fn deregister(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<Outcome, Refusal> {
-        if self.record_in_session(node, epoch)?.state != NodeState::Fenced {
+        if self.record_at_epoch(node, epoch)?.state != NodeState::Fenced {
             return Err(Refusal::NodeIsNotFenced(node));
         }
         let replica_count = self.replica_count(node);
@@ -216,7 +216,7 @@ impl Metadata {
     }
 
     /// Returns the record of a node if it is in this session.
-    fn record_in_session(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<&mut NodeRecord, Refusal> {
+    fn record_at_epoch(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<&mut NodeRecord, Refusal> {
         let record = self.state.nodes.get_mut(&node).ok_or(Refusal::NodeUnknown(node))?;
         if record.epoch != epoch {
             return Err(Refusal::NodeEpochStale { node, current: Some(record.epoch) });

@@ -19,7 +19,7 @@ impl Metadata {
         edit: impl FnOnce(&mut Partition),
     ) {
         effort::spend(10);
-        let Metadata { state, deltas, leaderless, reassigning: moving, lagging, partitions_by_node, .. } =
+        let Metadata { state, deltas, leaderless, reassigning, lagging_counts, partitions_by_node, .. } =
             self;
         let nodes = &state.nodes;
         let is_active =
@@ -47,11 +47,11 @@ impl Metadata {
         for node in partition.replicas.iter().filter(|node| !previous.replicas.contains(node)) {
             partitions_by_node.entry(*node).or_default().insert(id);
         }
-        previous.uncount_lagging(lagging);
-        partition.count_lagging(lagging);
+        previous.uncount_lagging(lagging_counts);
+        partition.count_lagging(lagging_counts);
         match partition.reassignment {
-            Some(_) => moving.insert(id),
-            None => moving.remove(&id),
+            Some(_) => reassigning.insert(id),
+            None => reassigning.remove(&id),
         };
         match partition.leader {
             Some(_) => leaderless.remove(&id),
@@ -93,7 +93,7 @@ impl Metadata {
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
         let (id, epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
-                let partition_count = self.partitions.saturating_add(assignments.len());
+                let partition_count = self.partition_count.saturating_add(assignments.len());
                 let refusal = Refusal::TooManyPartitions(to_u64(partition_count));
                 return if partition_count <= PARTITIONS_ACCEPTED { Ok(()) } else { Err(refusal) };
             }
@@ -149,11 +149,11 @@ impl Metadata {
             return Err(Refusal::NotInSync(leader));
         }
         let is_still_recovering = partition.is_recovering && !alteration.is_recovered;
-        for (node, known_session) in &alteration.in_sync {
-            let current_session = self.node(*node).map(|node_record| node_record.epoch);
+        for (node, known_epoch) in &alteration.in_sync {
+            let current_epoch = self.node(*node).map(|node_record| node_record.epoch);
             let is_valid_member = partition.replicas.contains(node)
                 && self.is_active(*node)
-                && current_session == Some(*known_session);
+                && current_epoch == Some(*known_epoch);
             if !is_valid_member || (is_still_recovering && *node != leader) {
                 return Err(Refusal::NotInSync(*node));
             }

@@ -70,13 +70,13 @@ impl Metadata {
     pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Outcome, Refusal> {
         let topic = self.state.topics.remove(&id).ok_or(Refusal::TopicUnknown(id))?;
         self.state.names.remove(&topic.spec.name);
-        self.partitions -= topic.partitions.len();
+        self.partition_count -= topic.partitions.len();
         for (number, partition) in (0..).zip(&topic.partitions) {
             effort::spend(10);
             let partition_id = PartitionId { topic: id, number };
             self.leaderless.remove(&partition_id);
             self.reassigning.remove(&partition_id);
-            partition.uncount_lagging(&mut self.lagging);
+            partition.uncount_lagging(&mut self.lagging_counts);
             for node in &partition.replicas {
                 let partitions = self.partitions_by_node.entry(*node).or_default();
                 partitions.remove(&partition_id);
@@ -183,7 +183,7 @@ impl Metadata {
         if assignments.is_empty() {
             return Err(Refusal::NoPartitions);
         }
-        let partition_count = self.partitions.saturating_add(assignments.len());
+        let partition_count = self.partition_count.saturating_add(assignments.len());
         if partition_count > PARTITIONS_MAX {
             return Err(Refusal::TooManyPartitions(to_u64(partition_count)));
         }
@@ -224,10 +224,10 @@ impl Metadata {
             for node in &partition.replicas {
                 self.partitions_by_node.entry(*node).or_default().insert(PartitionId { topic: id, number });
             }
-            partition.count_lagging(&mut self.lagging);
+            partition.count_lagging(&mut self.lagging_counts);
             topic.partitions.push(partition);
         }
-        self.partitions += assignments.len();
+        self.partition_count += assignments.len();
         self.deltas.push(Delta::Topic(id));
     }
 }

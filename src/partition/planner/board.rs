@@ -52,16 +52,16 @@ pub(super) struct Rack {
 /// A partition. Its slots are a range of [`Board::slots`].
 pub(super) struct Row {
     /// Index in the `placements` argument.
-    pub(super) source: usize,
+    pub(super) placement_index: usize,
     /// Hash of the partition, which breaks ties.
     pub(super) key: u64,
     /// Index of its topic among the topics of the plan.
     pub(super) topic: u32,
     pub(super) slots_start: u32,
     pub(super) slots_end: u32,
-    /// Current replicas: a range of `Board::current`.
-    current_start: u32,
-    current_end: u32,
+    /// Current replicas: a range of `Board::initial_replicas`.
+    initial_start: u32,
+    initial_end: u32,
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
     /// Number of replicas that it lacks because there are too few nodes.
@@ -78,9 +78,9 @@ impl Row {
         self.slots_end - self.slots_start
     }
 
-    /// Returns the indexes of its current replicas in `Board::current`.
-    fn current_range(&self) -> Range<usize> {
-        to_usize(self.current_start)..to_usize(self.current_end)
+    /// Returns the indexes of its current replicas in `Board::initial_replicas`.
+    fn initial_range(&self) -> Range<usize> {
+        to_usize(self.initial_start)..to_usize(self.initial_end)
     }
 }
 
@@ -99,13 +99,13 @@ pub(super) struct Board<'a> {
     /// Number of slots of each node.
     pub(super) load: Vec<u64>,
     /// Number of slots that were empty at the start. Filling each costs one move.
-    pub(super) vacancies: u64,
+    pub(super) vacancy_count: u64,
     /// Replicas that were dropped although another one could have been dropped instead, in ascending order of row.
-    pub(super) dropped: Vec<DroppedReplica>,
+    pub(super) dropped_by_choice: Vec<DroppedReplica>,
     /// Current replicas of all rows, with `NO_NODE` for nodes that are not known.
-    current: Vec<u32>,
+    initial_replicas: Vec<u32>,
     /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
-    current_load: Vec<u64>,
+    initial_load: Vec<u64>,
     /// Rack of each node. This list and `accepts_replicas` are separate because they are read most often.
     rack_of: Vec<usize>,
     accepts_replicas: Vec<bool>,
@@ -115,14 +115,14 @@ pub(super) struct Board<'a> {
 impl<'a> Board<'a> {
     pub(super) fn new(nodes: &[PlanNode], placements: &'a [Placement]) -> Result<Board<'a>, PlanError> {
         let (node_entries, racks) = index_nodes(nodes)?;
-        let mut source_order: Vec<usize> = (0..placements.len()).collect();
+        let mut placement_order: Vec<usize> = (0..placements.len()).collect();
         if !placements.is_sorted_by_key(|placement| placement.partition) {
-            source_order.sort_by_key(|source| placements[*source].partition);
+            placement_order.sort_by_key(|placement_index| placements[*placement_index].partition);
         }
         let zeros = || vec![0; node_entries.len()];
         let mut board = Board {
             load: zeros(),
-            current_load: zeros(),
+            initial_load: zeros(),
             rack_of: node_entries.iter().map(|node_entry| node_entry.rack).collect(),
             accepts_replicas: node_entries
                 .iter()
@@ -130,26 +130,26 @@ impl<'a> Board<'a> {
                 .collect(),
             rows: Vec::with_capacity(placements.len()),
             slots: Vec::new(),
-            current: Vec::new(),
-            vacancies: 0,
-            dropped: Vec::new(),
+            initial_replicas: Vec::new(),
+            vacancy_count: 0,
+            dropped_by_choice: Vec::new(),
             node_entries,
             racks,
             placements,
         };
-        board.read_current_replicas(&source_order)?;
+        board.read_initial_replicas(&placement_order)?;
         board.create_slots()?;
         Ok(board)
     }
 
     /// Reads the current replicas of all partitions.
-    fn read_current_replicas(&mut self, source_order: &[usize]) -> Result<(), PlanError> {
-        let lookup = NodeIndex::new(&self.node_entries);
+    fn read_initial_replicas(&mut self, placement_order: &[usize]) -> Result<(), PlanError> {
+        let node_index = NodeIndex::new(&self.node_entries);
         let mut rack_cap_by_factor = SortedMap::new();
         let mut previous_partition: Option<PartitionId> = None;
         let mut topic_index = 0;
-        for source in source_order.iter().copied() {
-            let Placement { partition, key, factor, replicas } = &self.placements[source];
+        for placement_index in placement_order.iter().copied() {
+            let Placement { partition, key, factor, replicas } = &self.placements[placement_index];
             if previous_partition == Some(*partition) {
                 return Err(PlanError::PartitionTwice(*partition));
             }
@@ -164,23 +164,23 @@ impl<'a> Board<'a> {
             previous_partition = Some(*partition);
             let rack_cap =
                 *rack_cap_by_factor.entry(*factor).or_insert_with(|| rack_cap(&self.racks, *factor));
-            let current_first = to_index(self.current.len())?;
+            let initial_start = to_index(self.initial_replicas.len())?;
             for replica in replicas {
-                let node = lookup.find(*replica);
-                self.current.push(node.unwrap_or(NO_NODE));
+                let node = node_index.find(*replica);
+                self.initial_replicas.push(node.unwrap_or(NO_NODE));
                 if let Some(node) = node {
-                    self.current_load[to_usize(node)] += 1;
+                    self.initial_load[to_usize(node)] += 1;
                 }
             }
-            let current_end = to_index(self.current.len())?;
+            let initial_end = to_index(self.initial_replicas.len())?;
             self.rows.push(Row {
-                source,
+                placement_index,
                 key: *key,
                 topic: topic_index,
                 slots_start: 0,
                 slots_end: 0,
-                current_start: current_first,
-                current_end,
+                initial_start,
+                initial_end,
                 rack_cap,
                 shortfall: 0,
             });
@@ -194,8 +194,8 @@ impl<'a> Board<'a> {
         for row_index in 0..self.rows.len() {
             let first_slot = self.slots.len();
             self.rows[row_index].slots_start = to_index(first_slot)?;
-            for position in self.rows[row_index].current_range() {
-                let node = self.current[position];
+            for position in self.rows[row_index].initial_range() {
+                let node = self.initial_replicas[position];
                 let may_stay =
                     node != NO_NODE && self.node_entries[to_usize(node)].state != PlanNodeState::Leaves;
                 if may_stay && !self.slots[first_slot..].contains(&node) {
@@ -213,7 +213,7 @@ impl<'a> Board<'a> {
             let row = &mut self.rows[row_index];
             row.shortfall = u32::try_from(factor - slot_count).expect("at most the factor");
             row.slots_end = to_index(self.slots.len())?;
-            self.vacancies += to_u64(slot_count - kept_count);
+            self.vacancy_count += to_u64(slot_count - kept_count);
             for slot in first_slot..first_slot + kept_count {
                 self.load[to_usize(self.slots[slot])] += 1;
             }
@@ -222,7 +222,7 @@ impl<'a> Board<'a> {
     }
 
     fn factor(&self, row: &Row) -> usize {
-        usize::from(self.placements[row.source].factor)
+        usize::from(self.placements[row.placement_index].factor)
     }
 
     /// Drops the replicas of a row that cannot stay: additional ones in a rack, and those beyond the replication
@@ -248,9 +248,9 @@ impl<'a> Board<'a> {
             let position = slots.iter().position(|node| *node == dropped_node).expect("it was found there");
             let slot = to_usize(row.slots_start) + position;
             self.slots.remove(slot);
-            self.current_load[to_usize(dropped_node)] -= 1;
+            self.initial_load[to_usize(dropped_node)] -= 1;
             if self.accepts_replicas(dropped_node) {
-                self.dropped.push(DroppedReplica { row_index, node: dropped_node });
+                self.dropped_by_choice.push(DroppedReplica { row_index, node: dropped_node });
             }
         }
     }
@@ -260,7 +260,7 @@ impl<'a> Board<'a> {
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         // Multiplying by the weight of the other node compares `load / weight` without a division.
         let scaled_load = |node: u32, other: u32| {
-            u128::from(self.current_load[to_usize(node)])
+            u128::from(self.initial_load[to_usize(node)])
                 * u128::from(self.node_entries[to_usize(other)].weight)
         };
         let score = |node: u32| hash::score(row.key, self.node_entries[to_usize(node)].hash);
@@ -283,8 +283,8 @@ impl<'a> Board<'a> {
         rack == self.racks.len() - 1
     }
 
-    fn current_of(&self, row: &Row) -> &[u32] {
-        &self.current[row.current_range()]
+    fn initial_replicas_of(&self, row: &Row) -> &[u32] {
+        &self.initial_replicas[row.initial_range()]
     }
 
     pub(super) fn slots_of(&self, row: &Row) -> &[u32] {
@@ -302,13 +302,13 @@ impl<'a> Board<'a> {
         u32::try_from(slots.iter().filter(is_in_rack).count()).expect("at most the factor")
     }
 
-    /// Returns whether a replica of a row may move to `rack` from node `leaving`, which is `NO_NODE` for a new replica.
-    pub(super) fn has_capacity(&self, row: &Row, rack: usize, leaving: u32) -> bool {
+    /// Returns whether a replica of a row may move to `rack` from node `source_node`, which is `NO_NODE` for a new replica.
+    pub(super) fn rack_has_capacity(&self, row: &Row, rack: usize, source_node: u32) -> bool {
         effort::spend(1);
         if self.is_pseudo_rack(rack) {
             return true;
         }
-        let leaves_this_rack = leaving != NO_NODE && self.rack_of(leaving) == rack;
+        let leaves_this_rack = source_node != NO_NODE && self.rack_of(source_node) == rack;
         let cap = if leaves_this_rack { row.rack_cap + 1 } else { row.rack_cap };
         self.count_in_rack(self.slots_of(row), rack) < cap
     }
@@ -335,40 +335,40 @@ impl<'a> Board<'a> {
     pub(super) fn restored_count(&self) -> usize {
         let is_back =
             |replica: &&DroppedReplica| self.slots_of(&self.rows[replica.row_index]).contains(&replica.node);
-        self.dropped.iter().filter(is_back).count()
+        self.dropped_by_choice.iter().filter(is_back).count()
     }
 
     /// Returns whether a replica of a row was dropped although another one could have been dropped instead.
     pub(super) fn has_dropped(&self, row_index: usize) -> bool {
-        self.dropped.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
+        self.dropped_by_choice.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
     }
 
     /// Restores the current order in rows with a dropped replica that is back on its node: such a row has not changed.
     pub(super) fn restore_order(&mut self) {
-        for DroppedReplica { row_index, node } in core::mem::take(&mut self.dropped) {
+        for DroppedReplica { row_index, node } in core::mem::take(&mut self.dropped_by_choice) {
             let row = &self.rows[row_index];
-            let current = &self.current[row.current_range()];
+            let initial_replicas = &self.initial_replicas[row.initial_range()];
             // New replicas and empty slots go last.
-            let current_position = |node: &u32| {
-                let position = current.iter().position(|other| other == node && *node != NO_NODE);
+            let initial_position = |node: &u32| {
+                let position = initial_replicas.iter().position(|other| other == node && *node != NO_NODE);
                 position.unwrap_or(usize::MAX)
             };
             let slots = &mut self.slots[row.slot_range()];
             if slots.contains(&node) {
-                slots.sort_by_key(current_position);
+                slots.sort_by_key(initial_position);
             }
         }
     }
 
     /// Returns whether a node has a replica of a row now, before the plan.
     pub(super) fn had_replica(&self, row: &Row, node: u32) -> bool {
-        self.current_of(row).contains(&node)
+        self.initial_replicas_of(row).contains(&node)
     }
 
     /// Returns the number of replicas that must be copied to nodes that do not have them.
-    pub(super) fn moves(&self) -> u64 {
+    pub(super) fn move_count(&self) -> u64 {
         let copy_count = |row: &Row| {
-            if self.slots_of(row) == self.current_of(row) {
+            if self.slots_of(row) == self.initial_replicas_of(row) {
                 return 0;
             }
             let is_new_replica = |node: &&u32| **node != NO_NODE && !self.had_replica(row, **node);
@@ -378,21 +378,21 @@ impl<'a> Board<'a> {
     }
 
     pub(super) fn partition(&self, row: &Row) -> PartitionId {
-        self.placements[row.source].partition
+        self.placements[row.placement_index].partition
     }
 
     /// Returns the partitions that differ from their current state.
     pub(super) fn changes(&self) -> Vec<Change> {
         let change_of = |row: &Row| {
             let planned_nodes = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
-            let current = self.current_of(row);
+            let initial_replicas = self.initial_replicas_of(row);
             // The order of the replicas after the first one has no meaning.
-            let is_same = current.first().copied() == planned_nodes().next()
-                && current.len() == planned_nodes().count()
-                && planned_nodes().all(|node| current.contains(&node));
+            let is_same = initial_replicas.first().copied() == planned_nodes().next()
+                && initial_replicas.len() == planned_nodes().count()
+                && planned_nodes().all(|node| initial_replicas.contains(&node));
             (!is_same).then(|| Change {
-                partition: self.placements[row.source].partition,
-                from: self.placements[row.source].replicas.clone(),
+                partition: self.placements[row.placement_index].partition,
+                from: self.placements[row.placement_index].replicas.clone(),
                 to: planned_nodes().map(|node| self.node_entries[to_usize(node)].id).collect(),
             })
         };
@@ -468,14 +468,14 @@ impl NodeIndex {
     fn new(node_entries: &[NodeEntry]) -> NodeIndex {
         let ids: Vec<NodeId> = node_entries.iter().map(|node_entry| node_entry.id).collect();
         let greatest_id = ids.last().map_or(0, |id| id.value());
-        let mut direct = Vec::new();
+        let mut index_by_id = Vec::new();
         if greatest_id / NodeIndex::SPARSENESS_MAX <= to_u64(ids.len()) {
-            direct.resize(to_usize(greatest_id) + 1, NO_NODE);
+            index_by_id.resize(to_usize(greatest_id) + 1, NO_NODE);
             for (id, node_index) in ids.iter().zip(0..) {
-                direct[to_usize(id.value())] = node_index;
+                index_by_id[to_usize(id.value())] = node_index;
             }
         }
-        NodeIndex { ids, index_by_id: direct }
+        NodeIndex { ids, index_by_id }
     }
 
     fn find(&self, node: NodeId) -> Option<u32> {

@@ -101,7 +101,7 @@ impl InitialBalance {
 /// not be above their quotas.
 pub(super) fn required_moves(board: &Board<'_>, quotas: &Quotas) -> u64 {
     let vacancy_count = to_u64(board.slots.iter().filter(|node| **node == NO_NODE).count());
-    if !board.dropped.is_empty() {
+    if !board.dropped_by_choice.is_empty() {
         return vacancy_count;
     }
     let excess_by_node =
@@ -125,7 +125,7 @@ impl Certificate {
         is_minimal: bool,
     ) -> Certificate {
         Certificate {
-            moves: board.moves(),
+            moves: board.move_count(),
             moves_bound,
             proof: if is_minimal { Proof::Minimal } else { Proof::Bounded },
             replicas_before: initial_balance.replicas,

@@ -26,7 +26,7 @@ use crate::base::primitives::to_usize;
 pub(super) enum Step {
     /// A replica or the leadership of this row moves here from node `from`, or fills an empty slot if that is `NO_NODE`.
     Move { row: usize, from: u32 },
-    /// The share of this node is rounded down, and that of node `up` is rounded up.
+    /// The share of this node is rounded down, and that of node `rounded_up` is rounded up.
     Round { rounded_up: u32 },
 }
 
@@ -48,7 +48,7 @@ impl AugmentingPath {
             let step = self.steps[to_usize(node)]?;
             next_node = match step {
                 Step::Move { from, .. } => from,
-                Step::Round { rounded_up: up } => up,
+                Step::Round { rounded_up } => rounded_up,
             };
             Some((node, step))
         })
@@ -138,9 +138,9 @@ pub(super) fn search(
 /// Updates the quotas and amounts along a path. The caller moves the replicas or leaderships.
 pub(super) fn update_quotas(quotas: &mut Quotas, path: &AugmentingPath) {
     for (node, step) in path.backwards() {
-        if let Step::Round { rounded_up: up } = step {
+        if let Step::Round { rounded_up } = step {
             quotas.quota[to_usize(node)] -= 1;
-            quotas.quota[to_usize(up)] += 1;
+            quotas.quota[to_usize(rounded_up)] += 1;
         }
     }
     for (node, step) in path.backwards() {
@@ -222,7 +222,7 @@ fn find_replica_path(
     let reach_by_moving = |row: usize, from: u32, frontier: &mut Frontier<'_>| {
         let slots = board.slots_of(&board.rows[row]);
         for (rack, unreached_nodes) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
-            if !unreached_nodes.is_empty() && board.has_capacity(&board.rows[row], rack, from) {
+            if !unreached_nodes.is_empty() && board.rack_has_capacity(&board.rows[row], rack, from) {
                 unreached_nodes.retain(|node| {
                     let has_replica = slots.contains(node);
                     if !has_replica {
@@ -282,7 +282,7 @@ fn fallback_node(board: &Board<'_>, quotas: &Quotas, row: usize) -> Option<u32> 
         let node_entry = &board.node_entries[to_usize(*node)];
         let excess = (quotas.amount[to_usize(*node)] + 1).saturating_sub(quotas.quota[to_usize(*node)]);
         FallbackRank {
-            exceeds_rack_cap: !board.has_capacity(row, node_entry.rack, NO_NODE),
+            exceeds_rack_cap: !board.rack_has_capacity(row, node_entry.rack, NO_NODE),
             needs_copy: !board.had_replica(row, *node),
             excess_per_weight: fixed_point_ratio(excess, node_entry.weight),
             tie_breaker: Reverse(hash::score(row.key, node_entry.hash)),

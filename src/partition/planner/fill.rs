@@ -34,22 +34,24 @@ pub(super) struct Vacancy {
 /// Makes all possible direct moves.
 pub(super) fn fill(board: &mut Board<'_>, quotas: &mut Quotas) -> Unplaced {
     let mut unplaced = Unplaced::default();
-    let mut recipients = NodesBelowQuota::new(board, quotas);
-    fill_vacancies(board, quotas, &mut recipients, &mut unplaced);
+    let mut nodes_below_quota = NodesBelowQuota::new(board, quotas);
+    fill_vacancies(board, quotas, &mut nodes_below_quota, &mut unplaced);
     let overloaded_nodes: Vec<u32> = quotas.overloaded_nodes().collect();
     if overloaded_nodes.is_empty() {
         return unplaced;
     }
-    let mut topic_spread = TopicSpread::of(board, &recipients);
-    for (node, mut movable_slots) in overloaded_nodes.iter().zip(slots_of(board, &overloaded_nodes)) {
+    let mut topic_counts = TopicCountsByNode::of(board, &nodes_below_quota);
+    for (node, mut movable_slots) in overloaded_nodes.iter().zip(movable_slots_of(board, &overloaded_nodes)) {
         while quotas.is_overloaded(*node) {
             let Some(MovableSlot { slot: Reverse(slot), row, .. }) = movable_slots.pop() else { break };
             let topic = board.rows[row].topic;
-            let is_within_topic_limit = |recipient: u32| topic_spread.has_capacity(board, topic, recipient);
-            if let Some(recipient) = recipients.take(board, quotas, row, *node, is_within_topic_limit) {
+            let is_within_topic_limit = |recipient: u32| topic_counts.has_capacity(board, topic, recipient);
+            if let Some(recipient) =
+                nodes_below_quota.choose(board, quotas, row, *node, is_within_topic_limit)
+            {
                 board.put(slot, recipient);
                 quotas.amount[to_usize(*node)] -= 1;
-                topic_spread.add(topic, recipient);
+                topic_counts.add(topic, recipient);
             }
         }
         if quotas.is_overloaded(*node) {
@@ -62,13 +64,13 @@ pub(super) fn fill(board: &mut Board<'_>, quotas: &mut Quotas) -> Unplaced {
 fn fill_vacancies(
     board: &mut Board<'_>,
     quotas: &mut Quotas,
-    recipients: &mut NodesBelowQuota,
+    nodes_below_quota: &mut NodesBelowQuota,
     unplaced: &mut Unplaced,
 ) {
-    if board.vacancies == 0 {
+    if board.vacancy_count == 0 {
         return;
     }
-    let mut topic_counts = TopicCounts::new(board);
+    let mut topic_counts = CurrentTopicCounts::new(board);
     for row in 0..board.rows.len() {
         for slot in board.rows[row].slot_range() {
             if board.slots[slot] != NO_NODE {
@@ -76,7 +78,7 @@ fn fill_vacancies(
             }
             topic_counts.select_topic(board, row);
             let is_within_topic_limit = |recipient: u32| topic_counts.has_capacity(board, recipient);
-            match recipients.take(board, quotas, row, NO_NODE, is_within_topic_limit) {
+            match nodes_below_quota.choose(board, quotas, row, NO_NODE, is_within_topic_limit) {
                 Some(recipient) => {
                     board.put(slot, recipient);
                     topic_counts.counts[to_usize(recipient)] += 1;
@@ -101,7 +103,7 @@ struct MovableSlot {
 ///
 /// Slots of the topics with most replicas on the node come first, so that topics are spread. Usually only few slots are
 /// needed, so a heap is cheaper than sorting.
-fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<MovableSlot>> {
+fn movable_slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<MovableSlot>> {
     let mut position_in_nodes = vec![None; board.node_entries.len()];
     for (position, node) in nodes.iter().enumerate() {
         position_in_nodes[to_usize(*node)] = Some(position);
@@ -135,7 +137,7 @@ fn slots_of(board: &Board<'_>, nodes: &[u32]) -> Vec<BinaryHeap<MovableSlot>> {
 /// Nodes below their quota, by rack.
 struct NodesBelowQuota {
     /// Number of replicas that the nodes of each rack lack in total.
-    missing: Vec<u64>,
+    missing_by_rack: Vec<u64>,
     /// For each rack, its nodes below their quota.
     queues: Vec<BinaryHeap<Candidate>>,
     /// Buffer for the nodes that [`pop`](Self::pop) puts back.
@@ -153,19 +155,20 @@ struct Candidate {
 
 impl NodesBelowQuota {
     fn new(board: &Board<'_>, quotas: &Quotas) -> NodesBelowQuota {
-        let mut recipients = NodesBelowQuota { missing: Vec::new(), queues: Vec::new(), skipped: Vec::new() };
+        let mut recipients =
+            NodesBelowQuota { missing_by_rack: Vec::new(), queues: Vec::new(), skipped: Vec::new() };
         for rack in &board.racks {
             let missing_count = rack.recipients.iter().map(|node| quotas.missing(*node)).sum();
             let nodes_below_quota = rack.recipients.iter().filter(|node| quotas.missing(**node) > 0);
-            recipients
-                .queues
-                .push(nodes_below_quota.map(|node| NodesBelowQuota::entry(board, quotas, *node)).collect());
-            recipients.missing.push(missing_count);
+            recipients.queues.push(
+                nodes_below_quota.map(|node| NodesBelowQuota::candidate_for(board, quotas, *node)).collect(),
+            );
+            recipients.missing_by_rack.push(missing_count);
         }
         recipients
     }
 
-    fn entry(board: &Board<'_>, quotas: &Quotas, node: u32) -> Candidate {
+    fn candidate_for(board: &Board<'_>, quotas: &Quotas, node: u32) -> Candidate {
         let missing_count = quotas.missing(node);
         let deficit = fixed_point_ratio(missing_count, quotas.quota[to_usize(node)].max(1));
         let deficit = u64::try_from(deficit).expect("at most one");
@@ -173,43 +176,43 @@ impl NodesBelowQuota {
         Candidate { deficit, tie_breaker, node }
     }
 
-    /// Chooses a node for a replica of a row, and counts the replica for it. The replica moves from node `leaving`, or is
+    /// Chooses a node for a replica of a row, and counts the replica for it. The replica moves from node `source_node`, or is
     /// new if that is `NO_NODE`. A node for which `is_preferred` is false is chosen only if there is no other.
-    fn take(
+    fn choose(
         &mut self,
         board: &Board<'_>,
         quotas: &mut Quotas,
         row: usize,
-        leaving: u32,
+        source_node: u32,
         is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.search(board, quotas, row, leaving, is_preferred)
-            .or_else(|| self.search(board, quotas, row, leaving, |_| true))
+        self.choose_among(board, quotas, row, source_node, is_preferred)
+            .or_else(|| self.choose_among(board, quotas, row, source_node, |_| true))
     }
 
-    fn search(
+    fn choose_among(
         &mut self,
         board: &Board<'_>,
         quotas: &mut Quotas,
         row: usize,
-        leaving: u32,
+        source_node: u32,
         is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let mut skipped_racks: Vec<usize> = Vec::new();
         let partition_hash = board.rows[row].key;
         loop {
             let is_candidate_rack = |rack: &usize| {
-                let is_below_quota = self.missing[*rack] > 0 && !skipped_racks.contains(rack);
-                is_below_quota && board.has_capacity(&board.rows[row], *rack, leaving)
+                let is_below_quota = self.missing_by_rack[*rack] > 0 && !skipped_racks.contains(rack);
+                is_below_quota && board.rack_has_capacity(&board.rows[row], *rack, source_node)
             };
-            let rack = (0..self.missing.len()).filter(is_candidate_rack).max_by_key(|rack| {
-                (self.missing[*rack], hash::score(partition_hash, board.racks[*rack].hash))
+            let rack = (0..self.missing_by_rack.len()).filter(is_candidate_rack).max_by_key(|rack| {
+                (self.missing_by_rack[*rack], hash::score(partition_hash, board.racks[*rack].hash))
             })?;
             if let Some(node) = self.pop(board, row, rack, &is_preferred) {
-                self.missing[rack] -= 1;
+                self.missing_by_rack[rack] -= 1;
                 quotas.amount[to_usize(node)] += 1;
                 if quotas.missing(node) > 0 {
-                    self.queues[rack].push(NodesBelowQuota::entry(board, quotas, node));
+                    self.queues[rack].push(NodesBelowQuota::candidate_for(board, quotas, node));
                 }
                 return Some(node);
             }
@@ -241,7 +244,7 @@ impl NodesBelowQuota {
 }
 
 /// Number of replicas of one topic on each node.
-struct TopicCounts {
+struct CurrentTopicCounts {
     topic: Option<u32>,
     counts: Vec<u64>,
     /// Number of slots of the topic.
@@ -249,9 +252,9 @@ struct TopicCounts {
     total_weight: u64,
 }
 
-impl TopicCounts {
-    fn new(board: &Board<'_>) -> TopicCounts {
-        TopicCounts {
+impl CurrentTopicCounts {
+    fn new(board: &Board<'_>) -> CurrentTopicCounts {
+        CurrentTopicCounts {
             topic: None,
             counts: vec![0; board.node_entries.len()],
             total: 0,
@@ -294,7 +297,7 @@ fn is_below_twice_share(count: u64, total: u64, weight: u32, total_weight: u64) 
 }
 
 /// Number of replicas of each topic on each node that is below its quota.
-struct TopicSpread {
+struct TopicCountsByNode {
     /// Number of replicas by `(topic, node)`.
     counts: SortedMap<(u32, u32), u64>,
     /// Number of replicas of each topic, by its number.
@@ -302,26 +305,29 @@ struct TopicSpread {
     total_weight: u64,
 }
 
-impl TopicSpread {
-    fn of(board: &Board<'_>, recipients: &NodesBelowQuota) -> TopicSpread {
-        let mut spread =
-            TopicSpread { counts: SortedMap::new(), totals: Vec::new(), total_weight: total_weight(board) };
+impl TopicCountsByNode {
+    fn of(board: &Board<'_>, nodes_below_quota: &NodesBelowQuota) -> TopicCountsByNode {
+        let mut topic_counts = TopicCountsByNode {
+            counts: SortedMap::new(),
+            totals: Vec::new(),
+            total_weight: total_weight(board),
+        };
         let mut is_below_quota = vec![false; board.node_entries.len()];
-        for candidate in recipients.queues.iter().flat_map(BinaryHeap::iter) {
+        for candidate in nodes_below_quota.queues.iter().flat_map(BinaryHeap::iter) {
             is_below_quota[to_usize(candidate.node)] = true;
         }
         for row in &board.rows {
-            spread.totals.resize(to_usize(row.topic) + 1, 0);
-            spread.totals[to_usize(row.topic)] += u64::from(row.slot_count());
+            topic_counts.totals.resize(to_usize(row.topic) + 1, 0);
+            topic_counts.totals[to_usize(row.topic)] += u64::from(row.slot_count());
             for node in board
                 .slots_of(row)
                 .iter()
                 .filter(|node| **node != NO_NODE && is_below_quota[to_usize(**node)])
             {
-                spread.add(row.topic, *node);
+                topic_counts.add(row.topic, *node);
             }
         }
-        spread
+        topic_counts
     }
 
     fn add(&mut self, topic: u32, node: u32) {

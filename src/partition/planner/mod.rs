@@ -170,9 +170,9 @@ fn balance_replicas(board: &mut board::Board<'_>) -> ReplicaBalance {
     let required_moves = certificate::required_moves(board, &quotas);
     let unplaced = fill::fill(board, &mut quotas);
     chain::place_by_chains(board, &mut quotas, unplaced);
-    let reaches_bound =
-        board.moves() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
-    let is_minimal = if reaches_bound { true } else { exact::improve(board, &mut quotas) };
+    let reaches_lower_bound =
+        board.move_count() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
+    let is_minimal = if reaches_lower_bound { true } else { exact::improve(board, &mut quotas) };
     let moves_bound = certificate::lower_bound(board, &quotas, required_moves);
     board.restore_order();
     ReplicaBalance { quotas, moves_bound, is_minimal }

@@ -138,7 +138,7 @@ pub(super) fn replicas(board: &Board<'_>) -> Quotas {
 
 /// Computes the quotas of leaderships: by weight, but at most one for each replica of the node.
 pub(super) fn leaders(board: &Board<'_>, leadership_counts: &[u64]) -> Quotas {
-    leaderships(board, leadership_counts, |recipient| recipient)
+    leadership_quotas(board, leadership_counts, |recipient| recipient)
 }
 
 /// Computes the quotas of leaderships for new partitions, whose order costs nothing to change.
@@ -149,14 +149,14 @@ pub(super) fn new_leaders(
     leadership_counts: &[u64],
     existing_leaderships: &SortedMap<NodeId, u64>,
 ) -> Quotas {
-    leaderships(board, leadership_counts, |recipient| {
-        let other_count =
+    leadership_quotas(board, leadership_counts, |recipient| {
+        let existing_count =
             existing_leaderships.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
-        Recipient { amount: 0, burden: fixed_point_ratio(other_count, recipient.weight), ..recipient }
+        Recipient { amount: 0, burden: fixed_point_ratio(existing_count, recipient.weight), ..recipient }
     })
 }
 
-fn leaderships(
+fn leadership_quotas(
     board: &Board<'_>,
     leadership_counts: &[u64],
     adjust: impl Fn(Recipient) -> Recipient,
@@ -219,10 +219,11 @@ impl DistributionLimits {
             let mut unavailable_by_rack = SortedMap::new();
             for node in unavailable_nodes {
                 let rack = board.rack_of(*node);
-                let usable_max = movable_count.min(recipient_counts[rack]);
+                let usable_slots_max = movable_count.min(recipient_counts[rack]);
                 let unavailable_in_rack = unavailable_by_rack.entry(rack).or_insert(0_u32);
                 let capacity = board.cap_in(row, rack).saturating_sub(*unavailable_in_rack);
-                let lost_capacity = usable_max.min(capacity) - usable_max.min(capacity.saturating_sub(1));
+                let lost_capacity =
+                    usable_slots_max.min(capacity) - usable_slots_max.min(capacity.saturating_sub(1));
                 *unavailable_in_rack += 1;
                 limits.by_rack[rack] = limits.by_rack[rack].wrapping_sub(u64::from(lost_capacity));
             }

@@ -117,7 +117,7 @@ pub(crate) enum ChangeProgress {
 
 /// Returns the next steps of a plan.
 ///
-/// `now` returns the current state of a partition, or `None` if it does not exist.
+/// `state_of` returns the current state of a partition, or `None` if it does not exist.
 ///
 /// A partition is *at risk* if it is under-replicated and its ISR is at or below the minimum size. While such a
 /// partition is moving or can move, no other partition starts to copy a replica. A partition that the plan cannot
@@ -125,19 +125,19 @@ pub(crate) enum ChangeProgress {
 #[must_use]
 pub fn next<'a>(
     changes: &[Change],
-    now: impl Fn(PartitionId) -> Option<Now<'a>>,
+    state_of: impl Fn(PartitionId) -> Option<Now<'a>>,
     limits: Limits,
 ) -> Schedule {
     let mut stale = Vec::new();
-    let mut done = 0;
+    let mut done_count = 0;
     let mut open_steps = Vec::new();
     for change in changes {
-        let Some(state) = now(change.partition) else {
+        let Some(state) = state_of(change.partition) else {
             stale.push(change.partition);
             continue;
         };
         match change_progress(change, &state) {
-            ChangeProgress::Done => done += 1,
+            ChangeProgress::Done => done_count += 1,
             ChangeProgress::UnderWay => {
                 open_steps.push(Step { partition: change.partition, state, target: None })
             }
@@ -149,7 +149,7 @@ pub fn next<'a>(
         }
     }
     let admit_all = &mut |_: PartitionId, _: &[NodeId]| true;
-    Schedule { done, stale, ..select(open_steps, limits, admit_all) }
+    Schedule { done: done_count, stale, ..select(open_steps, limits, admit_all) }
 }
 
 /// A reassignment that is in progress, or could start.

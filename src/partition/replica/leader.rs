@@ -26,13 +26,13 @@ enum EarlierProposals {
 impl Replica {
     pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
         // The ISR shrinks only while no proposal is open.
-        let isr_timeout = match &leader.proposal {
+        let isr_deadline = match &leader.proposal {
             Some(proposal) => Some(proposal.retry_at),
-            None => self.others_in_sync().filter_map(|node| self.lag_deadline(leader, node)).min(),
+            None => self.isr_followers().filter_map(|node| self.lag_deadline(leader, node)).min(),
         };
-        let write_timeout = leader.pending_writes.iter().map(|write| write.until).min();
-        let joiner_timeout = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
-        [isr_timeout, write_timeout, joiner_timeout].into_iter().flatten().min()
+        let write_deadline = leader.pending_writes.iter().map(|write| write.deadline).min();
+        let joiner_deadline = leader.joiners.values().filter_map(|joiner| joiner.awaited_until).min();
+        [isr_deadline, write_deadline, joiner_deadline].into_iter().flatten().min()
     }
 
     /// Returns the time at which a follower has lagged for too long, or `None` if it lacks nothing.
@@ -59,7 +59,7 @@ impl Replica {
             && leader.epoch != partition.leader_epoch
         {
             for node in partition.in_sync.iter().filter(|node| **node != self.own) {
-                *self.silent_times.entry(*node).or_default() += now.saturating_since(leader.since);
+                *self.silent_times.entry(*node).or_default() += now.saturating_since(leader.leading_since);
             }
             self.silent_times.retain(|node, _| !leader.followers.contains_key(node));
         }
@@ -67,7 +67,7 @@ impl Replica {
     }
 
     pub(super) fn assert_leader_invariants(&self, leader: &Leader) {
-        assert!(leader.start <= self.log.end, "a leader's epoch begins in its log");
+        assert!(leader.epoch_start <= self.log.end, "a leader's epoch begins in its log");
         let last_epoch = self.epochs.iter().last();
         assert!(
             last_epoch.is_some_and(|(epoch, _)| epoch == leader.epoch),
@@ -103,24 +103,24 @@ impl Replica {
             }
             Role::Leader(_) | Role::Follower { .. } | Role::Idle => self.begin_epoch(now, epoch),
         }
-        if self.view.partition.is_recovering && self.proposal().is_none() {
+        if self.view.partition.is_recovering && self.open_proposal().is_none() {
             // This replica is the only one in sync, so there is no other copy from which it could recover.
             self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
         }
-        self.fail_waiting_under_min_in_sync();
+        self.fail_writes_under_min_in_sync();
         self.advance_high_watermark();
     }
 
     fn begin_epoch(&mut self, now: Instant, epoch: LeaderEpoch) {
         // A leader that is elected again without another leader in between has truncated nothing: its producers keep
         // waiting.
-        let waiting = match core::mem::replace(&mut self.role, Role::Idle) {
+        let pending_writes = match core::mem::replace(&mut self.role, Role::Idle) {
             Role::Leader(leader) => leader.pending_writes,
             Role::Follower { .. } | Role::Idle => VecDeque::new(),
         };
         self.stats.led += 1;
         self.epochs.begin(epoch, self.log.end);
-        self.role = Role::Leader(Box::new(Leader::new(epoch, self.log.offsets(), now, waiting)));
+        self.role = Role::Leader(Box::new(Leader::new(epoch, self.log.offsets(), now, pending_writes)));
     }
 
     /// Appends a producer's records to the log.
@@ -161,13 +161,13 @@ impl Replica {
         let end = batch.end();
         self.log.end = end;
         if acks != Acks::None {
-            let is_leader_ack = acks == Acks::Leader;
+            let needs_only_leader = acks == Acks::Leader;
             leader.pending_writes.push_back(PendingWrite {
-                request: request_id,
+                request_id,
                 first,
                 end,
-                is_leader_ack,
-                until: deadline,
+                needs_only_leader,
+                deadline,
             });
         }
         self.effects.push_back(Effect::Append(batch));
@@ -183,8 +183,8 @@ impl Replica {
         deadline: Instant,
         original_batch: Written,
     ) {
-        let is_leader_ack = acks != Acks::All;
-        let acknowledged_end = if is_leader_ack { self.log.durable } else { self.high_watermark };
+        let needs_only_leader = acks != Acks::All;
+        let acknowledged_end = if needs_only_leader { self.log.durable } else { self.high_watermark };
         let is_acknowledged = original_batch.end() <= acknowledged_end;
         let result = match self.may_produce(acks) {
             Err(error @ ProduceError::NotLeader { .. }) => Err(error),
@@ -195,10 +195,9 @@ impl Replica {
                 let first = original_batch.first;
                 let end = original_batch.end();
                 let position = leader.pending_writes.partition_point(|write| write.first <= first);
-                leader.pending_writes.insert(
-                    position,
-                    PendingWrite { request: request_id, first, end, is_leader_ack, until: deadline },
-                );
+                leader
+                    .pending_writes
+                    .insert(position, PendingWrite { request_id, first, end, needs_only_leader, deadline });
                 return;
             }
         };
@@ -211,10 +210,10 @@ impl Replica {
         if !matches!(self.role, Role::Leader(_)) {
             return Err(ProduceError::NotLeader { leader: partition.leader, epoch: partition.leader_epoch });
         }
-        let in_sync = partition.in_sync.len();
+        let in_sync_count = partition.in_sync.len();
         let min_in_sync = self.view.min_in_sync;
-        if acks == Acks::All && in_sync < min_in_sync {
-            return Err(ProduceError::NotEnoughReplicas { in_sync, min_in_sync });
+        if acks == Acks::All && in_sync_count < min_in_sync {
+            return Err(ProduceError::NotEnoughReplicas { in_sync: in_sync_count, min_in_sync });
         }
         Ok(())
     }
@@ -255,9 +254,9 @@ impl Replica {
     /// Returns whether the follower has sent a later fetch before this one arrived. Once its log matches, it only grows.
     pub(crate) fn is_overtaken(&self, follower: NodeId, fetch: &Fetch) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_later =
+        let has_later_fetch =
             |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end.offset;
-        fetch.leader_epoch == leader.epoch && leader.followers.get(&follower).is_some_and(is_later)
+        fetch.leader_epoch == leader.epoch && leader.followers.get(&follower).is_some_and(has_later_fetch)
     }
 
     /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
@@ -358,7 +357,7 @@ impl Replica {
         let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // Whether it keeps up, as checked below, implies the second part.
-        let has_committed_records = progress.end.offset >= self.high_watermark.max(leader.start)
+        let has_committed_records = progress.end.offset >= self.high_watermark.max(leader.epoch_start)
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
@@ -399,7 +398,7 @@ impl Replica {
         self.effects.push_back(Effect::Propose(alteration));
     }
 
-    fn proposal(&self) -> Option<&Alteration> {
+    fn open_proposal(&self) -> Option<&Alteration> {
         match &self.role {
             Role::Leader(leader) => leader.proposal.as_ref().map(|proposal| &proposal.alteration),
             Role::Follower { .. } | Role::Idle => None,
@@ -419,7 +418,7 @@ impl Replica {
         refusal: &Refusal,
     ) {
         let is_open_proposal = self
-            .proposal()
+            .open_proposal()
             .is_some_and(|alteration| alteration.leader_epoch == leader_epoch && alteration.epoch == epoch);
         // After any other rejection, the replica learns the newer state from the log.
         if !is_open_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
@@ -435,7 +434,7 @@ impl Replica {
     /// stops waiting for lagging followers. It proposes to remove those that are in the ISR.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.drop_lagging_joiners(now);
-        self.fail_waiting(|write| write.until <= now, ProduceError::TimedOut);
+        self.fail_writes(|write| write.deadline <= now, ProduceError::TimedOut);
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(proposal) = &mut leader.proposal {
             if proposal.retry_at <= now {
@@ -478,7 +477,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn others_in_sync(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn isr_followers(&self) -> impl Iterator<Item = NodeId> {
         self.view.partition.in_sync.iter().copied().filter(|node| *node != self.own)
     }
 
@@ -488,7 +487,7 @@ impl Replica {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
             return;
         }
-        let counted_replicas = self.others_in_sync().chain(leader.proposed_replicas.iter().copied());
+        let counted_replicas = self.isr_followers().chain(leader.proposed_replicas.iter().copied());
         let mut committed_start = self.log.durable_start;
         let mut committed_end = self.log.durable;
         for node in counted_replicas.chain(leader.awaited_joiners()).filter(|node| *node != self.own) {
@@ -508,22 +507,22 @@ impl Replica {
     /// Acknowledges the records that need to be on the leader's disk only, and are there.
     pub(super) fn acknowledge_durable(&mut self) {
         let durable = self.log.durable;
-        self.acknowledge(|write| write.is_leader_ack && write.end <= durable);
+        self.acknowledge(|write| write.needs_only_leader && write.end <= durable);
     }
 
     fn acknowledge(&mut self, is_done: impl Fn(&PendingWrite) -> bool) {
         self.reply_to_writes(is_done, |write| Ok(write.first));
     }
 
-    fn fail_waiting(&mut self, should_fail: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
+    fn fail_writes(&mut self, should_fail: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
         self.reply_to_writes(should_fail, |_| Err(error));
     }
 
     /// Answers producers that wait for a commit if too few replicas are in sync. Nothing is committed then, for an
     /// unknown time.
-    fn fail_waiting_under_min_in_sync(&mut self) {
+    fn fail_writes_under_min_in_sync(&mut self) {
         if self.view.partition.in_sync.len() < self.view.min_in_sync {
-            self.fail_waiting(|write| !write.is_leader_ack, ProduceError::NotEnoughReplicasAfterAppend);
+            self.fail_writes(|write| !write.needs_only_leader, ProduceError::NotEnoughReplicasAfterAppend);
         }
     }
 
@@ -538,7 +537,7 @@ impl Replica {
         }
         for write in core::mem::take(&mut leader.pending_writes) {
             if is_selected(&write) {
-                self.effects.push_back(Effect::Reply { request: write.request, result: result(&write) });
+                self.effects.push_back(Effect::Reply { request: write.request_id, result: result(&write) });
             } else {
                 leader.pending_writes.push_back(write);
             }

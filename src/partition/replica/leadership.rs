@@ -17,13 +17,13 @@ use crate::partition::metadata::Alteration;
 pub(super) struct Leader {
     pub(super) epoch: LeaderEpoch,
     /// Offset at which the leader's epoch begins in the log.
-    pub(super) start: Offset,
+    pub(super) epoch_start: Offset,
     /// Start of the log when the epoch began.
     inherited_log_start: Offset,
     /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
     pub(super) committed_start: Option<Offset>,
     /// Time at which this replica began to lead in this epoch.
-    pub(super) since: Instant,
+    pub(super) leading_since: Instant,
     /// Followers that have fetched in this epoch.
     pub(super) followers: SortedMap<NodeId, Progress>,
     /// Active followers outside the ISR.
@@ -77,7 +77,7 @@ impl ReportedOffset {
         offset: Offset,
         leader_offset: Offset,
     ) -> ReportedOffset {
-        let caught_up = match previous {
+        let caught_up_at = match previous {
             _ if offset >= leader_offset => Some(now),
             // The follower has everything that was there when the round began. So it counts as caught up at that time.
             Some(previous) if offset >= previous.leader_offset => Some(previous.round_started_at),
@@ -85,7 +85,7 @@ impl ReportedOffset {
             Some(previous) => return ReportedOffset { offset, ..previous },
             None => None,
         };
-        ReportedOffset { offset, round_started_at: now, leader_offset, caught_up_at: caught_up }
+        ReportedOffset { offset, round_started_at: now, leader_offset, caught_up_at }
     }
 }
 
@@ -102,7 +102,7 @@ pub(super) struct Joiner {
     /// Offset of the first record that it still has to copy.
     next_needed: ReportedOffset,
     /// Duration of its last complete round. See [`ReportedOffset`].
-    last_round: Option<Duration>,
+    last_round_duration: Option<Duration>,
     /// Time until which commits wait for it. An ISR member would be removed then.
     pub(super) awaited_until: Option<Instant>,
 }
@@ -114,7 +114,7 @@ impl Joiner {
             session: fetch.session,
             fetch_offset: fetch.at,
             next_needed,
-            last_round: None,
+            last_round_duration: None,
             awaited_until: None,
         }
     }
@@ -138,12 +138,13 @@ impl Joiner {
             return;
         }
         let round_duration = now.saturating_since(previous.round_started_at);
-        let is_steady = self.last_round.is_some_and(|last_round| last_round <= round_duration);
-        self.last_round = Some(round_duration);
+        let has_stopped_gaining =
+            self.last_round_duration.is_some_and(|last_duration| last_duration <= round_duration);
+        self.last_round_duration = Some(round_duration);
         // The deadline counts from the start of this round, so the next one has to fit, too.
         let do_two_rounds_fit = round_duration < lag_max / 2;
         let is_awaited = self.awaited_until.is_some();
-        if do_two_rounds_fit && (is_steady || is_awaited) {
+        if do_two_rounds_fit && (has_stopped_gaining || is_awaited) {
             self.awaited_until = Some(previous.round_started_at + lag_max);
         }
     }
@@ -152,50 +153,51 @@ impl Joiner {
 /// A producer that waits for its acknowledgment.
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct PendingWrite {
-    pub(super) request: RequestId,
+    pub(super) request_id: RequestId,
     /// Offset of its first record.
     pub(super) first: Offset,
     /// Offset after its last record.
     pub(super) end: Offset,
     /// Whether the records need to be on the leader's disk only.
-    pub(super) is_leader_ack: bool,
+    pub(super) needs_only_leader: bool,
     /// Deadline of the request.
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
 }
 
 impl Leader {
     pub(super) fn new(
         epoch: LeaderEpoch,
         log: Range<Offset>,
-        since: Instant,
-        waiting: VecDeque<PendingWrite>,
+        leading_since: Instant,
+        pending_writes: VecDeque<PendingWrite>,
     ) -> Leader {
         Leader {
             epoch,
-            start: log.end,
+            epoch_start: log.end,
             inherited_log_start: log.start,
             committed_start: None,
-            since,
+            leading_since,
             followers: SortedMap::new(),
             joiners: SortedMap::new(),
             proposed_replicas: BTreeSet::new(),
             proposal: None,
-            pending_writes: waiting,
+            pending_writes,
         }
     }
 
     pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
-        self.pending_writes.into_iter().map(|write| write.request)
+        self.pending_writes.into_iter().map(|write| write.request_id)
     }
 
     /// Returns the time since which a follower lacks a record or a deletion of this log, or `None` if it lacks nothing.
     ///
     /// It is never before this leader's epoch, since a new leader does not know what a follower had earlier.
     pub(super) fn lags_since(&self, node: NodeId, log: Range<Offset>) -> Option<Instant> {
-        let Some(progress) = self.followers.get(&node) else { return Some(self.since) };
+        let Some(progress) = self.followers.get(&node) else { return Some(self.leading_since) };
         let lag_start = |reported: ReportedOffset, leader_offset: Offset| {
-            let caught_up = reported.caught_up_at.map_or(self.since, |time| time.max(self.since));
-            (reported.offset < leader_offset).then_some(caught_up)
+            let caught_up_at =
+                reported.caught_up_at.map_or(self.leading_since, |time| time.max(self.leading_since));
+            (reported.offset < leader_offset).then_some(caught_up_at)
         };
         let lacks_deletion_since = lag_start(progress.start, log.start);
         let lacks_record_since = lag_start(progress.end, log.end);

@@ -492,7 +492,7 @@ impl Replica {
     /// [`OffsetError::NotAvailable`] until it has committed all records that were in its log when its epoch began.
     pub fn latest(&self) -> Result<Offset, OffsetError> {
         match &self.role {
-            Role::Leader(leader) if self.high_watermark >= leader.start => Ok(self.high_watermark),
+            Role::Leader(leader) if self.high_watermark >= leader.epoch_start => Ok(self.high_watermark),
             Role::Leader(_) => Err(OffsetError::NotAvailable),
             Role::Follower { .. } | Role::Idle => Err(OffsetError::NotLeader),
         }

@@ -201,9 +201,9 @@ impl Producers {
     }
 
     /// Adds the batches of a later part of the log.
-    pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
-        for producer in later.by_last_offset.values() {
-            let Some(batches) = later.by_producer.get(producer) else { continue };
+    pub(crate) fn extend(&mut self, later_producers: &Producers, committed: Offset) {
+        for producer in later_producers.by_last_offset.values() {
+            let Some(batches) = later_producers.by_producer.get(producer) else { continue };
             for Written { sequence, first, count } in batches.iter().copied() {
                 self.add(Stamp { producer: *producer, sequence }, first, count, committed);
             }

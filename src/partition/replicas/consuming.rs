@@ -39,7 +39,7 @@ impl Replicas {
         if self.mailboxes.origin(request_id).is_some() {
             limit = limit.saturating_mul(EXCHANGE_LIMIT_FACTOR);
         } else {
-            waiting_count = waiting_count.saturating_sub(self.mailboxes.pending_count());
+            waiting_count = waiting_count.saturating_sub(self.mailboxes.unanswered_count());
         }
         if waiting_count + self.reads.len() >= limit {
             return Err(PartitionRequestError::Busy);
@@ -49,7 +49,7 @@ impl Replicas {
         let consumer = Consumer {
             consume,
             condition,
-            until: deadline,
+            deadline,
             pending_read: None,
             is_queued: false,
             high_watermark_at_read: None,
@@ -76,7 +76,7 @@ impl Replicas {
             consumer.is_queued = false;
         }
         let consumer = *consumer;
-        let from = consumer.consume.from;
+        let read_offset = consumer.consume.from;
         let high_watermark = hosted.replica.high_watermark();
         if let Err(error) = hosted.check_consumer(&consumer) {
             self.complete_consumer(id, request_id, Err(error));
@@ -88,27 +88,27 @@ impl Replicas {
         }
         let is_in_progress = consumer.pending_read.is_some() || consumer.is_queued;
         let read_end = match consumer.condition {
-            WaitCondition::Deletion(start) => {
-                self.delete_before(id, request_id, start);
+            WaitCondition::DeletionCommit(start) => {
+                self.advance_deletion(id, request_id, start);
                 return 0;
             }
             _ if !consumer.has_new_records(high_watermark) || is_in_progress => return 0,
             WaitCondition::Epoch => {
-                let batches = Vec::from_iter(hosted.header_at(from));
+                let batches = Vec::from_iter(hosted.epoch_only_batch(read_offset));
                 self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
                 return 0;
             }
-            WaitCondition::Records(Some(range_end)) => range_end.clamp(from.next(), high_watermark),
-            WaitCondition::Records(None) | WaitCondition::Boundary(_) => high_watermark,
+            WaitCondition::Records(Some(range_end)) => range_end.clamp(read_offset.next(), high_watermark),
+            WaitCondition::Records(None) | WaitCondition::BatchBoundary(_) => high_watermark,
         };
         let mut bytes_max = to_usize(consumer.consume.bytes).min(self.settings.answer_bytes);
         if turn == Turn::Granted {
-            bytes_max = bytes_max.min(self.mailboxes.turn_bytes(request_id));
+            bytes_max = bytes_max.min(self.mailboxes.queued_read_bytes_max(request_id));
         } else if let WaitCondition::Records(range_end) = consumer.condition {
             let has_backlog = range_end.is_some();
-            let must_wait = self.mailboxes.queue(
+            let must_wait = self.mailboxes.queue_if_blocked(
                 request_id,
-                hosted.estimate_bytes(from..read_end, bytes_max),
+                hosted.estimate_bytes(read_offset..read_end, bytes_max),
                 has_backlog,
             );
             if must_wait {
@@ -116,7 +116,7 @@ impl Replicas {
                 return 0;
             }
         }
-        match hosted.find(id, from..read_end, bytes_max) {
+        match hosted.locate_records(id, read_offset..read_end, bytes_max) {
             RecordSource::InMemory(batches) => {
                 let bytes = charged_bytes(&batches);
                 self.send_batches(id, request_id, batches);
@@ -142,11 +142,11 @@ impl Replicas {
     }
 
     /// Handles a failure to read the records for a consumer.
-    pub(super) fn fail_read(&mut self, id: PartitionId, request_id: RequestId) {
+    pub(super) fn on_consumer_read_failure(&mut self, id: PartitionId, request_id: RequestId) {
         let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request_id));
         // If the damage begins at the offset of a deletion, the batch before it shows that.
         if let Some(consumer) = consumer
-            && consumer.condition == WaitCondition::Boundary(consumer.consume.from)
+            && consumer.condition == WaitCondition::BatchBoundary(consumer.consume.from)
         {
             consumer.consume.from = Offset::new(consumer.consume.from.value().saturating_sub(1));
             self.touched.insert(id);
@@ -163,10 +163,10 @@ impl Replicas {
         // sent.
         batches.retain(|batch| batch.end() <= high_watermark);
         let Some(first_batch) = batches.first() else { return };
-        if let WaitCondition::Boundary(offset) = consumer.condition {
+        if let WaitCondition::BatchBoundary(offset) = consumer.condition {
             // A log starts at a batch, so the batch that contains the offset stays.
             let new_start = if first_batch.end() == offset { offset } else { first_batch.first };
-            consumer.condition = WaitCondition::Deletion(new_start);
+            consumer.condition = WaitCondition::DeletionCommit(new_start);
             self.touched.insert(id);
             return;
         }
@@ -185,7 +185,7 @@ impl Replicas {
     ) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let consumer = hosted.consumers.remove(&request_id).expect("the consumer waits");
-        self.consumer_deadlines.remove(&(consumer.until, (request_id, id)));
+        self.consumer_deadlines.remove(&(consumer.deadline, (request_id, id)));
         self.reply(request_id, answer);
     }
 
@@ -199,14 +199,14 @@ impl Replicas {
             let high_watermark = hosted.replica.high_watermark();
             let has_new_records = consumer.has_new_records(high_watermark);
             let answer = match consumer.condition {
-                WaitCondition::Boundary(_) => Err(PartitionRequestError::NotAvailable),
-                WaitCondition::Deletion(_) => match hosted.replica.may_produce(Acks::All) {
+                WaitCondition::BatchBoundary(_) => Err(PartitionRequestError::NotAvailable),
+                WaitCondition::DeletionCommit(_) => match hosted.replica.may_produce(Acks::All) {
                     Ok(()) => Err(PartitionRequestError::TimedOut),
                     Err(error) => Err(error.into()),
                 },
                 _ if has_new_records && !self.mailboxes.is_orphan(request_id) => {
-                    consumer.until = now + WAIT_MAX;
-                    self.consumer_deadlines.insert((consumer.until, (request_id, id)));
+                    consumer.deadline = now + WAIT_MAX;
+                    self.consumer_deadlines.insert((consumer.deadline, (request_id, id)));
                     self.touched.insert(id);
                     continue;
                 }
@@ -230,7 +230,7 @@ impl Replicas {
         let leader = partition.leader.filter(|leader| *leader != self.own);
         let epoch = partition.leader_epoch;
         for (request_id, consumer) in core::mem::take(&mut hosted.consumers) {
-            self.consumer_deadlines.remove(&(consumer.until, (request_id, id)));
+            self.consumer_deadlines.remove(&(consumer.deadline, (request_id, id)));
             self.reply(request_id, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
         }
     }
@@ -251,7 +251,11 @@ impl Replicas {
     }
 
     /// Returns the offsets of the part of a log in which a [search by time](crate::partition::retention::Chunks::search) ends.
-    pub(super) fn search(&self, id: PartitionId, time: WallSeconds) -> Result<Answer, PartitionRequestError> {
+    pub(super) fn offsets_for_time(
+        &self,
+        id: PartitionId,
+        time: WallSeconds,
+    ) -> Result<Answer, PartitionRequestError> {
         let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let offsets = hosted.chunks.search(time);
         let start = hosted.replica.log().start;
@@ -285,31 +289,31 @@ impl Hosted {
         let Consumer { consume, condition, .. } = consumer;
         let replica = &self.replica;
         let partition = &replica.view().partition;
-        let latest = replica.latest();
+        let committed_end = replica.latest();
         if replica.leads().is_none() && !consume.from_anybody {
-            return Err(match latest {
+            return Err(match committed_end {
                 Ok(_) => PartitionRequestError::NotAvailable,
                 Err(error) => offset_error(error, partition.leader, partition.leader_epoch),
             });
         }
         let start = replica.log().start;
         let high_watermark = replica.high_watermark();
-        let is_too_early = consume.from < start;
+        let is_before_start = consume.from < start;
         // A new leader does not know yet whether there is more, and neither does a follower.
-        let is_too_late = consume.from > high_watermark && latest.is_ok();
+        let is_beyond_end = consume.from > high_watermark && committed_end.is_ok();
         match condition {
-            WaitCondition::Deletion(_) => Ok(()),
+            WaitCondition::DeletionCommit(_) => Ok(()),
             // Retention has overtaken the search. A retry finds nothing to delete.
-            WaitCondition::Boundary(_) if is_too_early => Err(PartitionRequestError::NotAvailable),
-            _ if is_too_early || is_too_late => {
+            WaitCondition::BatchBoundary(_) if is_before_start => Err(PartitionRequestError::NotAvailable),
+            _ if is_before_start || is_beyond_end => {
                 Err(PartitionRequestError::OutOfRange { start, end: high_watermark })
             }
-            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::Boundary(_) => Ok(()),
+            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::BatchBoundary(_) => Ok(()),
         }
     }
 
     /// Returns a batch without records that has the leader epoch of the record at `first`.
-    fn header_at(&self, first: Offset) -> Option<Batch> {
+    fn epoch_only_batch(&self, first: Offset) -> Option<Batch> {
         let epoch = self.replica.epochs().of_last_record(first.next())?;
         Some(Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records: Bytes::new() })
     }

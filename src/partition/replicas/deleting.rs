@@ -42,9 +42,9 @@ impl Replicas {
         let start = replica.log().start;
         let is_known_boundary = offset <= start || offset == committed_end;
         let condition = if is_known_boundary {
-            WaitCondition::Deletion(offset.max(start))
+            WaitCondition::DeletionCommit(offset.max(start))
         } else {
-            WaitCondition::Boundary(offset)
+            WaitCondition::BatchBoundary(offset)
         };
         // A read returns at least one batch, so one byte is enough to get the batch that contains the offset.
         let one_batch = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
@@ -52,7 +52,7 @@ impl Replicas {
     }
 
     /// Trims the log, and answers the request if that is committed.
-    pub(super) fn delete_before(&mut self, id: PartitionId, request_id: RequestId, start: Offset) {
+    pub(super) fn advance_deletion(&mut self, id: PartitionId, request_id: RequestId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let old_start = hosted.replica.log().start;
         let new_start = hosted.replica.trim(start);
@@ -75,8 +75,8 @@ impl Replicas {
         for parked in hosted.parked.values_mut() {
             parked.needs_update = true;
         }
-        self.change_tombstones(id, tombstone_changes);
-        self.change(id, What::Trim(start));
+        self.queue_tombstone_changes(id, tombstone_changes);
+        self.queue_change(id, What::Trim(start));
     }
 
     /// Takes the leader's tombstones, if this follower's log is empty and begins at the leader's start.
@@ -93,13 +93,17 @@ impl Replicas {
             hosted.producers.add(Stamp { producer, sequence }, first, count, Offset::default());
         }
         let changes = hosted.tombstones.replace(start, &deleted_batches);
-        self.change_tombstones(id, changes);
+        self.queue_tombstone_changes(id, changes);
     }
 
-    pub(super) fn change_tombstones(&mut self, id: PartitionId, changes: impl IntoIterator<Item = What>) {
+    pub(super) fn queue_tombstone_changes(
+        &mut self,
+        id: PartitionId,
+        changes: impl IntoIterator<Item = What>,
+    ) {
         for operation in changes {
             effort::spend(1);
-            self.change(id.tombstones(), operation);
+            self.queue_change(id.tombstones(), operation);
         }
     }
 }

@@ -52,9 +52,9 @@ pub struct Exchange {
 impl Exchange {
     /// Iterates over the partitions whose records it deletes, each with the offset.
     pub(crate) fn deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        self.questions.iter().filter_map(|(_, addressed_request)| {
-            let Question::Delete(offset) = addressed_request.question else { return None };
-            Some((addressed_request.partition, offset))
+        self.questions.iter().filter_map(|(_, addressed)| {
+            let Question::Delete(offset) = addressed.question else { return None };
+            Some((addressed.partition, offset))
         })
     }
 }

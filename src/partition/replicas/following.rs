@@ -13,7 +13,7 @@ use crate::partition::replica::io::{Answer, Fetch};
 
 impl Replicas {
     /// Prepares a fetch for a partition, unless the leader already has the same one.
-    pub(super) fn fetch(
+    pub(super) fn prepare_fetch(
         &mut self,
         now: Instant,
         id: PartitionId,
@@ -36,7 +36,7 @@ impl Replicas {
         {
             return;
         }
-        hosted.sent_fetch = Some(SentFetch { leader, fetch, at: now });
+        hosted.sent_fetch = Some(SentFetch { leader, fetch, sent_at: now });
         self.upstreams.begin(now, leader, self.settings.wait_max);
         fetches.entry(leader).or_default().push((id, fetch));
     }
@@ -50,7 +50,7 @@ impl Replicas {
 
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
     pub(super) fn retry_fetches(&mut self, now: Instant) {
-        let wait = self.settings.wait_max;
+        let retry_interval = self.settings.wait_max;
         let due_leaders = self.upstreams.take_due(now);
         if due_leaders.is_empty() {
             return;
@@ -60,9 +60,9 @@ impl Replicas {
             if !due_leaders.contains(&sent_fetch.leader) {
                 continue;
             }
-            self.upstreams.begin(now, sent_fetch.leader, wait);
+            self.upstreams.begin(now, sent_fetch.leader, retry_interval);
             // A recent fetch may still be answered.
-            if sent_fetch.at + wait / 2 <= now {
+            if sent_fetch.sent_at + retry_interval / 2 <= now {
                 hosted.sent_fetch = None;
                 self.touched.insert(*id);
             }
@@ -70,15 +70,15 @@ impl Replicas {
     }
 
     /// Handles a response that makes this follower begin at the start of the leader's log.
-    pub(super) fn handle_restart(&mut self, from: NodeId, restart: Restart) {
-        if self.next_fetch(restart.partition) == Some((from, restart.fetch)) {
-            self.handle_delivery(from, restart.delivery());
-            self.adopt_tombstones(restart.partition, restart.start, restart.deleted);
+    pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: Restart) {
+        if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
+            self.handle_delivery(leader, response.delivery());
+            self.adopt_tombstones(response.partition, response.start, response.deleted);
         }
     }
 
     /// Handles the answer of a leader for one partition.
-    pub(super) fn handle_delivery(&mut self, from: NodeId, delivery: Delivery) {
+    pub(super) fn handle_delivery(&mut self, leader: NodeId, delivery: Delivery) {
         let Delivery { partition: id, mut fetched, records } = delivery;
         // The answer is valid also while its fetch is about to be repeated.
         let mut awaited_fetch = self.next_fetch(id);
@@ -89,7 +89,7 @@ impl Replicas {
                 fetched.fetch.knows = fetch.knows;
             }
         }
-        let is_awaited = awaited_fetch == Some((from, fetched.fetch));
+        let is_awaited = awaited_fetch == Some((leader, fetched.fetch));
         let is_out_of_space = !records.is_empty() && self.usage.is_at_limit();
         // Records that are damaged or have no room are not written. They are fetched again.
         if !is_awaited || is_out_of_space || !records.iter().all(|batch| records::is_sound(&batch.records)) {

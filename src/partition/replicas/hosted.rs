@@ -47,7 +47,7 @@ pub(super) struct Hosted {
 pub(super) struct SentFetch {
     pub(super) leader: NodeId,
     pub(super) fetch: Fetch,
-    pub(super) at: Instant,
+    pub(super) sent_at: Instant,
 }
 
 impl Hosted {
@@ -183,7 +183,7 @@ pub(super) struct Consumer {
     pub(super) consume: Consume,
     pub(super) condition: WaitCondition,
     /// Deadline of the request.
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
     /// Disk read in progress for it.
     pub(super) pending_read: Option<ReadId>,
     /// Whether it waits for a grant of its session.
@@ -216,9 +216,9 @@ pub(super) enum WaitCondition {
     /// The leader epoch of a record.
     Epoch,
     /// The start of the batch with the record at an offset, so that the batches before it can be deleted.
-    Boundary(Offset),
+    BatchBoundary(Offset),
     /// The commit of the deletion of the records before an offset.
-    Deletion(Offset),
+    DeletionCommit(Offset),
 }
 
 /// A disk read in progress: its reader, and the state of the log when it began.

@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time without an exchange after which a mailbox is dropped.
 const MAILBOX_LIFETIME: Duration = Duration::from_secs(30);
 /// Maximum number of questions of a session that wait, or whose answers do. Beyond it, exchanges with questions are rejected.
-const OPEN_QUESTIONS_MAX: usize = 65_536;
+const PENDING_QUESTIONS_MAX: usize = 65_536;
 /// Bit that sets the IDs of questions apart from those of a driver's requests.
 const QUESTION_BIT: u64 = 1 << 63;
 
@@ -68,7 +68,7 @@ struct Mailbox {
     /// Reads whose records wait for a grant.
     queued_reads: FairQueue<PartitionId, (PartitionId, RequestId)>,
     /// Number of questions without an answer.
-    open_count: usize,
+    unanswered_count: usize,
     /// Number of the [urgent](super::exchange::Question::is_urgent) ones among them.
     urgent_count: usize,
     /// Bytes that the last exchange has granted. A read that has waited for its turn gets no more.
@@ -82,7 +82,7 @@ struct Mailbox {
 struct LongPoll {
     request_id: RequestId,
     /// Bytes of records that its reply may carry.
-    bytes: usize,
+    granted_bytes: usize,
     deadline: Instant,
     /// Number of its own batches without an answer. Their answers share one reply.
     pending_batch_count: usize,
@@ -92,7 +92,7 @@ struct LongPoll {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct RequestOrigin {
     session: u64,
-    mailbox: u64,
+    mailbox_number: u64,
     tag: u64,
     partition: PartitionId,
     /// Bytes of records that the session's queue has expected for it.
@@ -109,19 +109,19 @@ impl Mailbox {
         number
     }
     /// Returns whether the exchanges that wait have room for more records.
-    fn has_grant(&self) -> bool {
-        self.ready_bytes + self.reserved_bytes < self.polls.iter().map(|poll| poll.bytes).sum()
+    fn has_unused_grant(&self) -> bool {
+        self.ready_bytes + self.reserved_bytes < self.polls.iter().map(|poll| poll.granted_bytes).sum()
     }
 
     /// Returns whether the oldest exchange gets its reply now.
-    fn is_due(&self, poll: &LongPoll, now: Instant) -> bool {
-        let is_full = self.ready_bytes >= poll.bytes || self.ready_answers.len() >= questions_max();
+    fn is_reply_due(&self, poll: &LongPoll, now: Instant) -> bool {
+        let is_full = self.ready_bytes >= poll.granted_bytes || self.ready_answers.len() >= questions_max();
         let expects_more_answers =
             poll.pending_batch_count > 0 || self.reserved_bytes > 0 || !self.queued_reads.is_empty();
         let is_complete = !self.ready_answers.is_empty() && !expects_more_answers;
         // Each answer that is ready or due soon can use an exchange, and one more waits while any question is open.
-        let due_soon_count = if self.reserved_bytes > 0 { self.open_count } else { self.urgent_count };
-        let polls_min = self.open_count.min(1);
+        let due_soon_count = if self.reserved_bytes > 0 { self.unanswered_count } else { self.urgent_count };
+        let polls_min = self.unanswered_count.min(1);
         let polls_max = 2 * flow::CHUNKS_PER_WINDOW;
         let needed_poll_count = due_soon_count.clamp(polls_min, polls_max) + self.ready_answers.len();
         let is_surplus = self.polls.len() > needed_poll_count;
@@ -133,7 +133,7 @@ impl Mailbox {
     fn take_reply(&mut self, poll: &LongPoll) -> ExchangeReply {
         let mut answers = Vec::new();
         let mut bytes = 0;
-        while bytes < poll.bytes
+        while bytes < poll.granted_bytes
             && answers.len() < questions_max()
             && let Some(tagged_answer) = self.ready_answers.pop_front()
         {
@@ -147,10 +147,10 @@ impl Mailbox {
 
 impl Mailboxes {
     /// Queues an exchange without its questions, and returns whether there is room for it. `sessions_max` limits the sessions.
-    pub(super) fn admit(
+    pub(super) fn try_admit(
         &mut self,
         now: Instant,
-        node_session: Option<NodeEpoch>,
+        node_epoch: Option<NodeEpoch>,
         sessions_max: usize,
         request_id: RequestId,
         exchange: &Exchange,
@@ -159,27 +159,24 @@ impl Mailboxes {
         let has_capacity = match self.by_session.get(&exchange.session) {
             Some(mailbox) => {
                 question_count == 0
-                    || mailbox.open_count + mailbox.ready_answers.len() + question_count <= OPEN_QUESTIONS_MAX
+                    || mailbox.unanswered_count + mailbox.ready_answers.len() + question_count
+                        <= PENDING_QUESTIONS_MAX
             }
             // Sessions of consumers cannot take the room of producers.
-            None if exchange
-                .questions
-                .iter()
-                .any(|(_, addressed_request)| addressed_request.question.is_of_producer()) =>
-            {
-                self.make_space(sessions_max.saturating_mul(2))
+            None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
+                self.try_make_space(sessions_max.saturating_mul(2))
             }
-            None => self.make_space(sessions_max),
+            None => self.try_make_space(sessions_max),
         };
         if !has_capacity || question_count > questions_max() {
             return false;
         }
         self.last_number += 1;
-        let new_mailbox = || Mailbox { id: (node_session, self.last_number), ..Mailbox::default() };
+        let new_mailbox = || Mailbox { id: (node_epoch, self.last_number), ..Mailbox::default() };
         let granted_bytes = to_usize(exchange.bytes).clamp(1, flow::BYTES_MAX / flow::CHUNKS_PER_WINDOW);
         let poll = LongPoll {
             request_id,
-            bytes: granted_bytes,
+            granted_bytes,
             deadline: now + exchange.wait.min(WAIT_MAX),
             pending_batch_count: 0,
         };
@@ -191,14 +188,14 @@ impl Mailboxes {
     }
 
     /// Drops an empty mailbox if there are `sessions_max`. Returns whether there is room for another one.
-    fn make_space(&mut self, sessions_max: usize) -> bool {
+    fn try_make_space(&mut self, sessions_max: usize) -> bool {
         if self.by_session.len() < sessions_max {
             return true;
         }
         // An idle mailbox has the latest deadline, because it lives longer than an exchange waits.
         let Some((_, session)) = self.timers.last() else { return false };
         let is_empty = |mailbox: &Mailbox| {
-            mailbox.polls.is_empty() && mailbox.ready_answers.is_empty() && mailbox.open_count == 0
+            mailbox.polls.is_empty() && mailbox.ready_answers.is_empty() && mailbox.unanswered_count == 0
         };
         if !self.by_session.get(session).is_some_and(is_empty) {
             return false;
@@ -209,11 +206,11 @@ impl Mailboxes {
     }
 
     /// Registers a question of an admitted exchange, and returns the ID under which it is to be answered.
-    pub(super) fn open(&mut self, session: u64, tag: u64, addressed_request: &Addressed) -> RequestId {
-        let Addressed { partition, question, .. } = addressed_request;
+    pub(super) fn register_question(&mut self, session: u64, tag: u64, addressed: &Addressed) -> RequestId {
+        let Addressed { partition, question, .. } = addressed;
         let mailbox = self.by_session.get_mut(&session).expect("its exchange was admitted");
         let is_urgent = question.is_urgent();
-        mailbox.open_count += 1;
+        mailbox.unanswered_count += 1;
         if is_urgent {
             mailbox.urgent_count += 1;
         }
@@ -228,7 +225,7 @@ impl Mailboxes {
         let request_id = RequestId::new(QUESTION_BIT | self.last_number);
         let origin = RequestOrigin {
             session,
-            mailbox: mailbox.number(),
+            mailbox_number: mailbox.number(),
             tag,
             partition: *partition,
             expected_bytes: 0,
@@ -247,7 +244,7 @@ impl Mailboxes {
     /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
     fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
         let mailbox = self.by_session.get_mut(&origin.session)?;
-        if mailbox.number() != origin.mailbox {
+        if mailbox.number() != origin.mailbox_number {
             return None;
         }
         self.changed_sessions.insert(origin.session);
@@ -262,7 +259,7 @@ impl Mailboxes {
     ) -> Option<Result<Answer, PartitionRequestError>> {
         let Some(origin) = self.questions.remove(&request_id) else { return Some(answer) };
         let mailbox = self.mailbox_mut(origin)?;
-        mailbox.open_count -= 1;
+        mailbox.unanswered_count -= 1;
         if origin.is_urgent {
             mailbox.urgent_count -= 1;
         }
@@ -283,17 +280,24 @@ impl Mailboxes {
 
     /// Returns whether a question's mailbox was dropped.
     pub(super) fn is_orphan(&self, request_id: RequestId) -> bool {
-        let is_gone = |origin: RequestOrigin| {
-            self.by_session.get(&origin.session).is_none_or(|mailbox| mailbox.number() != origin.mailbox)
+        let is_mailbox_dropped = |origin: RequestOrigin| {
+            self.by_session
+                .get(&origin.session)
+                .is_none_or(|mailbox| mailbox.number() != origin.mailbox_number)
         };
-        self.origin(request_id).is_some_and(is_gone)
+        self.origin(request_id).is_some_and(is_mailbox_dropped)
     }
 
     /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, request_id: RequestId, bytes: usize, has_backlog: bool) -> bool {
+    pub(super) fn queue_if_blocked(
+        &mut self,
+        request_id: RequestId,
+        bytes: usize,
+        has_backlog: bool,
+    ) -> bool {
         let Some(origin) = self.origin(request_id) else { return false };
         let Some(mailbox) = self.mailbox_mut(origin) else { return false };
-        if mailbox.has_grant() && mailbox.queued_reads.is_empty() {
+        if mailbox.has_unused_grant() && mailbox.queued_reads.is_empty() {
             return false;
         }
         let expected_bytes = bytes.min(mailbox.last_grant_bytes);
@@ -308,7 +312,7 @@ impl Mailboxes {
     }
 
     /// Returns the maximum size of a read that has waited in the queue.
-    pub(super) fn turn_bytes(&self, request_id: RequestId) -> usize {
+    pub(super) fn queued_read_bytes_max(&self, request_id: RequestId) -> usize {
         let mailbox = self.origin(request_id).and_then(|origin| self.by_session.get(&origin.session));
         mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant_bytes)
     }
@@ -331,14 +335,14 @@ impl Mailboxes {
     pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {
-                if mailbox.has_grant()
+                if mailbox.has_unused_grant()
                     && mailbox.ready_answers.len() < questions_max()
                     && let Some(queued_read) = mailbox.queued_reads.pop()
                 {
                     return Some(queued_read);
                 }
                 if let Some(poll) = mailbox.polls.front().copied()
-                    && mailbox.is_due(&poll, now)
+                    && mailbox.is_reply_due(&poll, now)
                 {
                     effort::spend(10);
                     mailbox.polls.pop_front();
@@ -357,7 +361,7 @@ impl Mailboxes {
     }
 
     /// Returns whether [`next_admitted`](Self::next_admitted) has work.
-    pub(super) fn has_changed(&self) -> bool {
+    pub(super) fn has_changed_sessions(&self) -> bool {
         !self.changed_sessions.is_empty()
     }
 
@@ -387,12 +391,12 @@ impl Mailboxes {
     }
 
     /// Takes the next reply.
-    pub(super) fn poll(&mut self) -> Option<ExchangeReply> {
+    pub(super) fn pop_reply(&mut self) -> Option<ExchangeReply> {
         self.replies.pop_front()
     }
 
     /// Returns the number of questions without an answer.
-    pub(super) fn pending_count(&self) -> usize {
+    pub(super) fn unanswered_count(&self) -> usize {
         self.questions.len()
     }
 }
@@ -419,7 +423,7 @@ mod tests {
     fn admits(mailboxes: &mut Mailboxes, session: u64, count: usize) -> bool {
         let exchange =
             Exchange { session, bytes: 1, wait: WAIT_MAX, questions: vec![(0, question()); count] };
-        mailboxes.admit(NOW, None, 1, RequestId::new(1), &exchange)
+        mailboxes.try_admit(NOW, None, 1, RequestId::new(1), &exchange)
     }
 
     #[test]
@@ -427,8 +431,8 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(!admits(&mut mailboxes, 7, questions_max() + 1));
         assert!(admits(&mut mailboxes, 7, questions_max()));
-        for _ in 0..OPEN_QUESTIONS_MAX {
-            mailboxes.open(7, 0, &question());
+        for _ in 0..PENDING_QUESTIONS_MAX {
+            mailboxes.register_question(7, 0, &question());
         }
         assert!(!admits(&mut mailboxes, 7, 1));
         assert!(admits(&mut mailboxes, 7, 0), "the client can still collect its answers");
@@ -438,7 +442,7 @@ mod tests {
     fn mailbox_with_an_exchange_or_an_answer_is_not_evicted() {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
-        let request_id = mailboxes.open(7, 0, &question());
+        let request_id = mailboxes.register_question(7, 0, &question());
         assert_eq!(mailboxes.next_admitted(NOW), None);
         assert!(!admits(&mut mailboxes, 8, 0));
         mailboxes.handle_timeout(NOW + WAIT_MAX);
@@ -452,7 +456,7 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         let now = Instant::ORIGIN;
         let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
-        assert!((1..=3).all(|request_id| mailboxes.admit(
+        assert!((1..=3).all(|request_id| mailboxes.try_admit(
             now,
             None,
             1,
@@ -464,7 +468,7 @@ mod tests {
         let epoch = LeaderEpoch::new(1);
         let question =
             Addressed { partition, epoch, question: Question::Plain(PartitionRequest::Consume(consume)) };
-        let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));
+        let [first, ..] = [1, 2, 3].map(|tag| mailboxes.register_question(7, tag, &question));
         let origin = mailboxes.origin(first).unwrap();
         mailboxes.reserve(origin, 1000);
         assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 0));
@@ -476,11 +480,11 @@ mod tests {
     fn disk_read_for_a_dropped_mailbox_does_not_affect_its_successor() {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
-        let request_id = mailboxes.open(7, 0, &question());
+        let request_id = mailboxes.register_question(7, 0, &question());
         let origin = mailboxes.origin(request_id).unwrap();
         mailboxes.reserve(origin, 1000);
         mailboxes.abandon();
-        assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed()), (None, false));
+        assert_eq!((mailboxes.next_admitted(NOW), mailboxes.has_changed_sessions()), (None, false));
         assert!(admits(&mut mailboxes, 7, 0));
         for change in [Mailboxes::release, Mailboxes::reserve] {
             change(&mut mailboxes, origin, 1000);

@@ -121,7 +121,7 @@ pub use self::settings::Settings;
 /// Number of bytes of records that take about as long to send as one replica takes to process.
 const BYTES_PER_WORK_UNIT: usize = 4096;
 /// Maximum number of consumers whose waiting time ends in one step. The others are due at once.
-const EXPIRED_AT_ONCE: usize = 1000;
+const EXPIRED_CONSUMERS_MAX: usize = 1000;
 
 /// One phase of [`Replicas::settle_some`]. Each serves queued followers and consumers.
 struct SettlePhase {
@@ -175,7 +175,8 @@ pub struct Replicas {
     queued_reads: VecDeque<(ReadId, Read)>,
     last_read: ReadId,
     tails: Tails,
-    wall: Option<WallClock>,
+    #[serde(rename = "wall")]
+    wall_clock: Option<WallClock>,
     /// Latest timestamp with which a log of this process has ended.
     newest_timestamp: WallSeconds,
     /// Number of waiting producers.
@@ -221,7 +222,7 @@ impl Replicas {
             queued_reads: VecDeque::new(),
             last_read: ReadId::default(),
             tails: Tails::default(),
-            wall: None,
+            wall_clock: None,
             newest_timestamp,
             waiting_producer_count: 0,
             arrivals: arrivals::Arrivals::default(),
@@ -298,7 +299,7 @@ impl Replicas {
             hosted.replica.observe(now, view);
             let is_leader = hosted.replica.leads().is_some();
             let followers = if is_leader { &hosted.replica.view().partition.replicas[..] } else { &[] };
-            self.windows.keep_only(followers, id);
+            self.windows.abandon_except_to(followers, id);
             return self.apply_effects(id);
         }
         if !view.partition.replicas.contains(&self.own) {
@@ -322,28 +323,28 @@ impl Replicas {
         let has_tombstones = stored_tombstones.is_some()
             || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
         if has_tombstones {
-            self.change_tombstones(id, [What::Remove]);
+            self.queue_tombstone_changes(id, [What::Remove]);
         }
         let Some(mut hosted) = self.hosted.remove(&id) else {
             if let Some(stored) = stored {
                 self.deleted_bytes += stored.chunks.bytes();
-                self.change(id, What::Remove);
+                self.queue_change(id, What::Remove);
             }
             return;
         };
         self.deleted_bytes += hosted.chunks.bytes();
-        self.step_down(id, &mut hosted);
+        self.stop_replica(id, &mut hosted);
         if let Some(timer) = hosted.timer {
             self.timers.remove(&(timer, id));
         }
         hosted.tail.clear(&mut self.tails);
-        self.windows.keep_only(&[], id);
+        self.windows.abandon_except_to(&[], id);
         self.touched.remove(&id);
-        self.change(id, What::Remove);
+        self.queue_change(id, What::Remove);
     }
 
     /// Ends a replica. The producers and consumers that wait for it get an error.
-    fn step_down(&mut self, id: PartitionId, hosted: &mut Hosted) {
+    fn stop_replica(&mut self, id: PartitionId, hosted: &mut Hosted) {
         hosted.replica.step_down();
         while let Some(effect) = hosted.replica.poll() {
             if let Effect::Reply { request: request_id, result } = effect {
@@ -367,7 +368,7 @@ impl Replicas {
                     // An uncommitted batch was written just now. A committed one comes from a leader, to a follower
                     // that catches up.
                     if batch.end() > hosted.replica.high_watermark() {
-                        hosted.chunks.push_new(batch.first, batch.end(), length, batch.time);
+                        hosted.chunks.push_uncommitted(batch.first, batch.end(), length, batch.time);
                     } else {
                         hosted.chunks.push(batch.first, batch.end(), length, batch.time);
                     }
@@ -377,19 +378,19 @@ impl Replicas {
                     self.open_bytes += bytes;
                     let is_catching_up = !hosted.replica.view().partition.in_sync.contains(&self.own);
                     self.usage.accept(bytes, is_catching_up);
-                    self.change(id, What::Append(batch));
+                    self.queue_change(id, What::Append(batch));
                 }
                 Effect::Truncate(end) => {
                     hosted.truncate(&mut self.tails, end);
-                    self.change(id, What::Truncate(end));
+                    self.queue_change(id, What::Truncate(end));
                 }
                 Effect::Trim(start) => self.trim_log(id, start),
                 Effect::Restart(start) => {
                     self.deleted_bytes += hosted.chunks.bytes();
                     hosted.restart(&mut self.tails);
                     let removal = hosted.tombstones.replace(start, &[]);
-                    self.change_tombstones(id, removal);
-                    self.change(id, What::Restart(start));
+                    self.queue_tombstone_changes(id, removal);
+                    self.queue_change(id, What::Restart(start));
                 }
                 Effect::Propose(alteration) => self.proposals.push(alteration),
                 Effect::Reply { request: request_id, result } => self.reply_to_producer(request_id, result),
@@ -406,7 +407,7 @@ impl Replicas {
         }
     }
 
-    fn change(&mut self, partition: PartitionId, operation: What) {
+    fn queue_change(&mut self, partition: PartitionId, operation: What) {
         self.outputs.push_back(Action::Other(Output::Change(Change { partition, what: operation })));
     }
 
@@ -424,7 +425,7 @@ impl Replicas {
             }
             Traffic::Probe(probe) => self.send(from, Traffic::Echo(probe)),
             Traffic::Echo(probe) => self.handle_echo(from, probe),
-            Traffic::Restart(restart) => self.handle_restart(from, restart),
+            Traffic::Restart(restart) => self.handle_out_of_range(from, restart),
         }
     }
 
@@ -450,7 +451,7 @@ impl Replicas {
             self.apply_effects(id);
         }
         self.retry_fetches(now);
-        self.expire_consumers(now, EXPIRED_AT_ONCE);
+        self.expire_consumers(now, EXPIRED_CONSUMERS_MAX);
         self.mailboxes.handle_timeout(now);
     }
 
@@ -470,9 +471,9 @@ impl Replicas {
         self.settle_some(now, usize::MAX);
     }
 
-    /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `limit` is a number of replicas, and
+    /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `work_max` is a number of replicas, and
     /// long records count as additional replicas. Returns how much of it was used.
-    pub(crate) fn settle_some(&mut self, now: Instant, limit: usize) -> usize {
+    pub(crate) fn settle_some(&mut self, now: Instant, work_max: usize) -> usize {
         if !self.has_touched() && self.proposals.is_empty() {
             return 0;
         }
@@ -481,13 +482,13 @@ impl Replicas {
         let mut work_done = 0;
         // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
         let phases = [
-            SettlePhase { work_limit: limit / 2, takes_touched: true },
-            SettlePhase { work_limit: limit, takes_touched: false },
-            SettlePhase { work_limit: limit, takes_touched: true },
+            SettlePhase { work_limit: work_max / 2, takes_touched: true },
+            SettlePhase { work_limit: work_max, takes_touched: false },
+            SettlePhase { work_limit: work_max, takes_touched: true },
         ];
         for SettlePhase { work_limit, takes_touched } in phases {
             while work_done < work_limit {
-                let bytes = if takes_touched && let Some(id) = self.next_touched() {
+                let sent_bytes = if takes_touched && let Some(id) = self.next_touched() {
                     self.settle_one(now, id, &mut deliveries, &mut fetches)
                 } else if let Some((node, id)) = self.windows.next_admitted() {
                     self.answer_follower(node, id, Turn::Granted, &mut deliveries)
@@ -496,8 +497,8 @@ impl Replicas {
                 } else {
                     break;
                 };
-                effort::spend(10 + to_u64(bytes / 100));
-                work_done += 1 + bytes / BYTES_PER_WORK_UNIT;
+                effort::spend(10 + to_u64(sent_bytes / 100));
+                work_done += 1 + sent_bytes / BYTES_PER_WORK_UNIT;
             }
         }
         for (to, fetches) in fetches {
@@ -510,7 +511,7 @@ impl Replicas {
             let proposals = core::mem::take(&mut self.proposals);
             self.outputs.push_back(Action::Other(Output::Propose(proposals)));
         }
-        work_done.min(limit)
+        work_done.min(work_max)
     }
 
     /// Processes a touched replica, and returns the bytes of the records that it has sent.
@@ -524,19 +525,20 @@ impl Replicas {
         self.apply_retention(now, id);
         if let Some(Hosted { tombstones, producers, .. }) = self.hosted.get_mut(&id) {
             let tombstone_change = tombstones.expire(now, self.settings.retries_within, producers);
-            self.change_tombstones(id, tombstone_change);
+            self.queue_tombstone_changes(id, tombstone_change);
         }
-        let bytes = self.answer_followers(id, deliveries) + self.answer_consumers(id);
-        self.fetch(now, id, fetches);
-        self.set_timer(now, id);
-        bytes
+        let sent_bytes = self.answer_followers(id, deliveries) + self.answer_consumers(id);
+        self.prepare_fetch(now, id, fetches);
+        self.update_timer(now, id);
+        sent_bytes
     }
 
     /// Takes the next touched replica, in the order of the ids. So each has its turn, however often others are touched
     /// again.
     fn next_touched(&mut self) -> Option<PartitionId> {
-        let after = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.touched.range((after, Bound::Unbounded)).next().or_else(|| self.touched.first());
+        let start_bound = self.last_settled.map_or(Bound::Unbounded, Bound::Excluded);
+        let next =
+            self.touched.range((start_bound, Bound::Unbounded)).next().or_else(|| self.touched.first());
         self.last_settled = next.copied();
         let id = self.last_settled?;
         self.touched.remove(&id);
@@ -545,18 +547,26 @@ impl Replicas {
 
     /// Returns whether [`settle`](Replicas::settle) has work.
     pub(crate) fn has_touched(&self) -> bool {
-        !self.touched.is_empty() || self.windows.has_unblocked_followers() || self.mailboxes.has_changed()
+        !self.touched.is_empty()
+            || self.windows.has_unblocked_followers()
+            || self.mailboxes.has_changed_sessions()
     }
 
     /// Supplies the current wall-clock time. The node calls this every few seconds.
     ///
     /// Records expire by their timestamps only after the clock has been steady for [`Settings::retries_within`].
-    pub fn note_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
+    pub fn note_wall_clock(&mut self, now: Instant, wall_clock_time: WallSeconds) {
         let trust_delay = self.settings.retries_within;
-        self.wall.get_or_insert_with(|| WallClock::start(now, wall)).note(now, wall, trust_delay);
+        self.wall_clock.get_or_insert_with(|| WallClock::start(now, wall_clock_time)).record_reading(
+            now,
+            wall_clock_time,
+            trust_delay,
+        );
         for (id, hosted) in &self.hosted {
             // A log without new writes is not touched by anything else, and its records expire all the same.
-            if hosted.replica.view().retention != Retention::default() || hosted.tombstones.is_pending() {
+            if hosted.replica.view().retention != Retention::default()
+                || hosted.tombstones.has_unexpired_deletions()
+            {
                 self.touched.insert(*id);
             }
         }
@@ -567,14 +577,14 @@ impl Replicas {
     /// A new clock that was set back may have been corrected, or may be wrong now. The log would look the same in both cases,
     /// so batches get no timestamp until the clock is trusted.
     pub(super) fn append_timestamp(&self, now: Instant) -> Option<WallSeconds> {
-        let clock = self.wall?;
+        let clock = self.wall_clock?;
         if clock.is_behind(now, self.newest_timestamp) { None } else { Some(clock.now(now)) }
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See
     /// [`retention`](crate::partition::retention).
     fn apply_retention(&mut self, now: Instant, id: PartitionId) {
-        let wall = self.wall.filter(WallClock::is_trusted).map(|clock| clock.now(now));
+        let trusted_time = self.wall_clock.filter(WallClock::is_trusted).map(|clock| clock.now(now));
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         hosted.chunks.mark_received(now);
         let Hosted { replica, chunks, .. } = hosted;
@@ -584,7 +594,7 @@ impl Replicas {
         }
         let retries_within = self.settings.retries_within;
         let committed = replica.high_watermark();
-        let keep = Keep { retention, wall, now, retries_within, committed };
+        let keep = Keep { retention, wall: trusted_time, now, retries_within, committed };
         let Some(start) = chunks.begin(&keep) else { return };
         let old_start = replica.log().start;
         let new_start = replica.trim(start);
@@ -593,7 +603,7 @@ impl Replicas {
         }
     }
 
-    fn set_timer(&mut self, now: Instant, id: PartitionId) {
+    fn update_timer(&mut self, now: Instant, id: PartitionId) {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         if hosted.replica.deadline().is_some_and(|at| at <= now) {
             // A replica in sync that was silent for long lags as soon as there are new records.
@@ -624,7 +634,7 @@ impl Replicas {
         &mut self,
         may_read: impl Fn(RequestId, PartitionId) -> bool,
     ) -> Option<(RequestId, Exchanged)> {
-        let ExchangeReply { request_id, mailbox, answers } = self.mailboxes.poll()?;
+        let ExchangeReply { request_id, mailbox, answers } = self.mailboxes.pop_reply()?;
         let answers = Vec::from_iter(answers.into_iter().map(|TaggedAnswer { tag, partition, answer }| {
             let has_batches =
                 matches!(&answer, Ok(io::Answer::Consumed { batches, .. }) if !batches.is_empty());
@@ -643,7 +653,7 @@ impl Replicas {
     /// Stops all replicas when the node shuts down. Pending produce and consume requests fail.
     pub fn abandon(&mut self) {
         for (id, mut hosted) in core::mem::take(&mut self.hosted) {
-            self.step_down(id, &mut hosted);
+            self.stop_replica(id, &mut hosted);
         }
         self.mailboxes.abandon();
         self.timers.clear();
@@ -696,7 +706,11 @@ impl Replicas {
             batch_count += tail_batches;
             bytes += tail_bytes;
         }
-        assert_eq!((batch_count, bytes), (self.tails.batches(), self.tails.bytes()), "the tails are counted");
+        assert_eq!(
+            (batch_count, bytes),
+            (self.tails.batch_count(), self.tails.bytes()),
+            "the tails are counted"
+        );
         let timers = self.hosted.iter().filter_map(|(id, hosted)| Some((hosted.timer?, *id)));
         assert_eq!(timers.collect::<BTreeSet<_>>(), self.timers, "a timer for each deadline");
         let consumer_count_of = |hosted: &Hosted| hosted.consumers.len();

@@ -30,36 +30,36 @@ impl Replicas {
         now: Instant,
         request_id: RequestId,
         (partition_id, epoch): (PartitionId, Option<LeaderEpoch>),
-        ask: PartitionRequest,
+        request: PartitionRequest,
     ) {
-        self.handle_question(now, request_id, partition_id, epoch, Question::Plain(ask));
+        self.handle_question(now, request_id, partition_id, epoch, Question::Plain(request));
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
-    /// rejected instead, because too many requests wait or the feature level is too low. `check` may reject each request in it.
+    /// rejected instead, because too many requests wait or the feature level is too low. `authorize` may reject each request in it.
     pub(crate) fn handle_exchange(
         &mut self,
         now: Instant,
         request_id: RequestId,
         exchange: Exchange,
-        check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
+        authorize: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
     ) -> bool {
         if !self.supports_exchanges() {
             return false;
         }
         let is_admitted =
-            self.mailboxes.admit(now, self.session, self.settings.waiting_max, request_id, &exchange);
+            self.mailboxes.try_admit(now, self.session, self.settings.waiting_max, request_id, &exchange);
         if !is_admitted {
             return false;
         }
-        for (tag, inner_request) in exchange.questions {
-            let inner_request_id = self.mailboxes.open(exchange.session, tag, &inner_request);
-            if let Err(error) = check(&inner_request) {
-                self.reply(inner_request_id, Err(error));
+        for (tag, addressed) in exchange.questions {
+            let question_id = self.mailboxes.register_question(exchange.session, tag, &addressed);
+            if let Err(error) = authorize(&addressed) {
+                self.reply(question_id, Err(error));
                 continue;
             }
-            let Addressed { partition, epoch, question } = inner_request;
-            self.handle_question(now, inner_request_id, partition, Some(epoch), question);
+            let Addressed { partition, epoch, question } = addressed;
+            self.handle_question(now, question_id, partition, Some(epoch), question);
         }
         true
     }
@@ -116,7 +116,7 @@ impl Replicas {
                 self.reply(request_id, Ok(Answer::Produced { first: None }));
             }
             Question::Search(timestamp) => {
-                let offsets = self.search(partition_id, timestamp)?;
+                let offsets = self.offsets_for_time(partition_id, timestamp)?;
                 self.reply(request_id, Ok(offsets));
             }
             Question::Plain(PartitionRequest::Consume(consume)) => {

@@ -22,20 +22,25 @@ pub(super) enum RecordSource {
 
 impl Hosted {
     /// Finds the records at these offsets.
-    pub(super) fn find(&self, partition: PartitionId, offsets: Range<Offset>, bytes: usize) -> RecordSource {
+    pub(super) fn locate_records(
+        &self,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> RecordSource {
         let Range { start: from, end: until } = offsets;
-        match self.tail.read(from, until, bytes) {
+        match self.tail.read(from, until, bytes_max) {
             Some(batches) => RecordSource::InMemory(batches),
             None => {
                 // Only the part that is not in memory is read.
                 let disk_until = self.tail.first().map_or(until, |tail_start| until.min(tail_start));
-                RecordSource::OnDisk(Read { partition, from, until: disk_until, bytes })
+                RecordSource::OnDisk(Read { partition, from, until: disk_until, bytes: bytes_max })
             }
         }
     }
 
     /// Returns the disk read in progress for a reader.
-    fn read_slot(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
+    fn pending_read_mut(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
         match reader {
             Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.pending_read),
             Reader::Consumer(request_id) => {
@@ -51,7 +56,7 @@ impl Replicas {
         self.last_read = self.last_read.next();
         let read_id = self.last_read;
         let reserved_bytes = read.bytes;
-        *hosted.read_slot(reader).expect("the reader waits") = Some(read_id);
+        *hosted.pending_read_mut(reader).expect("the reader waits") = Some(read_id);
         let origin = match reader {
             Reader::Follower(node) => {
                 self.windows.reserve(node, reserved_bytes);
@@ -80,11 +85,11 @@ impl Replicas {
             },
         );
         self.queued_reads.push_back((read_id, read));
-        self.read_next();
+        self.start_queued_read();
     }
 
     /// Starts the next waiting read, unless the maximum is in progress.
-    fn read_next(&mut self) {
+    fn start_queued_read(&mut self) {
         let in_progress_count = self.reads.len() - self.queued_reads.len();
         if in_progress_count < Knob::DiskReads.or(READS_MAX)
             && let Some((read_id, read)) = self.queued_reads.pop_front()
@@ -96,7 +101,7 @@ impl Replicas {
     /// Ends a disk read, and returns it if its reader still waits for it.
     fn end_read(&mut self, read_id: ReadId) -> Option<PendingRead> {
         let pending_read = self.reads.remove(&read_id)?;
-        self.read_next();
+        self.start_queued_read();
         if let Reader::Follower(node) = pending_read.reader {
             self.windows.release(node, pending_read.reserved_bytes);
         }
@@ -108,7 +113,7 @@ impl Replicas {
             return None;
         }
         // The reader may have sent another request since, for which another read has begun.
-        let slot = hosted.read_slot(pending_read.reader)?;
+        let slot = hosted.pending_read_mut(pending_read.reader)?;
         if *slot != Some(read_id) {
             return None;
         }
@@ -135,7 +140,7 @@ impl Replicas {
                 u32::try_from(disk_end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
         }
         match reader {
-            Reader::Follower(node) => self.send_read(node, partition, batches),
+            Reader::Follower(node) => self.on_follower_read(node, partition, batches),
             Reader::Consumer(request_id) => self.on_consumer_read(partition, request_id, batches),
         }
     }
@@ -151,7 +156,7 @@ impl Replicas {
                     hosted.parked.remove(&node);
                 }
             }
-            Some(Reader::Consumer(request_id)) => self.fail_read(partition, request_id),
+            Some(Reader::Consumer(request_id)) => self.on_consumer_read_failure(partition, request_id),
             None => {}
         }
         Some((partition, from))

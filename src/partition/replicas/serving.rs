@@ -41,7 +41,7 @@ impl Replicas {
     ) {
         let mut needs_probe = false;
         for (id, fetch) in fetches {
-            let progress = self.serve(now, follower, id, fetch);
+            let progress = self.handle_fetch(now, follower, id, fetch);
             if progress == WindowProgress::Stalled {
                 needs_probe = true;
             }
@@ -69,32 +69,38 @@ impl Replicas {
     }
 
     /// Handles a follower's fetch of one partition.
-    fn serve(&mut self, now: Instant, follower: NodeId, id: PartitionId, fetch: Fetch) -> WindowProgress {
+    fn handle_fetch(
+        &mut self,
+        now: Instant,
+        follower: NodeId,
+        id: PartitionId,
+        fetch: Fetch,
+    ) -> WindowProgress {
         let Some(hosted) = self.hosted.get_mut(&id) else {
             let fetched = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
             self.send_deliveries(follower, vec![without_records(id, fetched)]);
-            return WindowProgress::Ended;
+            return WindowProgress::NothingInFlight;
         };
         if hosted.replica.is_overtaken(follower, &fetch) {
-            return WindowProgress::Ended;
+            return WindowProgress::NothingInFlight;
         }
         let fetched = hosted.replica.serve(now, follower, fetch);
-        let accepts_records = match fetched.answer {
+        let can_use_records_in_flight = match fetched.answer {
             Answer::Matches { .. } => true,
             // The records may have been deleted since they were sent. A restart would overtake them, and waste them.
             Answer::OutOfRange { start } => fetch.at < start,
             Answer::Diverges { .. } | Answer::Refused(_) => false,
         };
-        let mut progress = WindowProgress::Ended;
-        if accepts_records {
-            let is_strict = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
-            progress = self.windows.on_fetch(now, follower, id, fetch, is_strict);
+        let mut progress = WindowProgress::NothingInFlight;
+        if can_use_records_in_flight {
+            let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
+            progress = self.windows.on_fetch(now, follower, id, fetch, lacks_pipelining);
         }
         match fetched.answer {
             // Records for this fetch are still in flight.
-            _ if progress != WindowProgress::Ended => {}
+            _ if progress != WindowProgress::NothingInFlight => {}
             Answer::Matches { .. } => {
-                let is_deferred = self.windows.defer(follower, id, fetch);
+                let is_deferred = self.windows.defer_if_copies_queued(follower, id, fetch);
                 if is_deferred {
                     progress = WindowProgress::Stalled;
                 } else {
@@ -105,18 +111,18 @@ impl Replicas {
             Answer::Refused(_) => self.send_deliveries(follower, vec![without_records(id, fetched)]),
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&follower);
-                self.windows.forget(follower, id);
+                self.windows.abandon_in_flight(follower, id);
                 // Deletions may move the start again within each round trip, so the records follow the restart at once.
                 let fetch_after_restart = Fetch { at: hosted.replica.log().start, ..fetch };
-                let is_empty_and_behind = accepts_records && fetch.last_epoch.is_none();
+                let is_empty_and_behind = can_use_records_in_flight && fetch.last_epoch.is_none();
                 if is_empty_and_behind
                     && accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch)
                     && !self.windows.has_queued_copies(follower, id, &fetch_after_restart)
                 {
                     hosted.parked.insert(follower, Parked::new(fetch_after_restart));
                 }
-                match self.restart_for(id, &fetched) {
-                    Some(restart) => self.send(follower, Traffic::Restart(restart)),
+                match self.out_of_range_response(id, &fetched) {
+                    Some(response) => self.send(follower, Traffic::Restart(response)),
                     None => self.send_deliveries(follower, vec![without_records(id, fetched)]),
                 }
             }
@@ -126,7 +132,7 @@ impl Replicas {
     }
 
     /// Returns the answer for a follower that has to begin at the start of this log, and needs its tombstones.
-    fn restart_for(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
+    fn out_of_range_response(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
         let keeps_own_tombstones =
@@ -170,8 +176,8 @@ impl Replicas {
         let fetched = hosted.replica.serve_again(follower, fetch);
         let Answer::Matches { high_watermark, start } = fetched.answer else {
             hosted.parked.remove(&follower);
-            match self.restart_for(id, &fetched) {
-                Some(restart) => self.send(follower, Traffic::Restart(restart)),
+            match self.out_of_range_response(id, &fetched) {
+                Some(response) => self.send(follower, Traffic::Restart(response)),
                 None => deliveries.entry(follower).or_default().push(without_records(id, fetched)),
             }
             return 0;
@@ -194,18 +200,21 @@ impl Replicas {
         let remaining_bytes = chunk_bytes.saturating_sub(charged_bytes(&parked.gathered_batches));
         let is_first_read = read_offset == fetch.at;
         if turn == Turn::NotGranted && is_first_read {
-            let must_wait =
-                self.windows.queue(follower, id, hosted.estimate_bytes(read_offset..log_end, chunk_bytes));
+            let must_wait = self.windows.queue_if_blocked(
+                follower,
+                id,
+                hosted.estimate_bytes(read_offset..log_end, chunk_bytes),
+            );
             if must_wait {
                 hosted.parked.entry(follower).and_modify(|parked| parked.is_queued = true);
                 return 0;
             }
         }
-        match hosted.find(id, read_offset..log_end, remaining_bytes) {
+        match hosted.locate_records(id, read_offset..log_end, remaining_bytes) {
             RecordSource::InMemory(records) => {
                 let bytes = charged_bytes(&records);
                 let follower_deliveries = deliveries.entry(follower).or_default();
-                if let Some(delivery) = self.respond(follower, id, fetched, records) {
+                if let Some(delivery) = self.take_delivery(follower, id, fetched, records) {
                     follower_deliveries.push(delivery);
                 }
                 bytes
@@ -218,12 +227,12 @@ impl Replicas {
     }
 
     /// Sends a follower the records that were read for it.
-    pub(super) fn send_read(&mut self, follower: NodeId, id: PartitionId, records: Vec<Batch>) {
+    pub(super) fn on_follower_read(&mut self, follower: NodeId, id: PartitionId, records: Vec<Batch>) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let parked = hosted.parked.get(&follower).expect("the follower waits");
-        let fetched = hosted.replica.serve_again(follower, parked.fetch);
-        if matches!(fetched.answer, Answer::Matches { .. }) {
-            let delivery = self.respond(follower, id, fetched, records);
+        let response = hosted.replica.serve_again(follower, parked.fetch);
+        if matches!(response.answer, Answer::Matches { .. }) {
+            let delivery = self.take_delivery(follower, id, response, records);
             self.send_deliveries(follower, Vec::from_iter(delivery));
         }
     }
@@ -231,15 +240,15 @@ impl Replicas {
     /// Counts records as sent, and parks the follower's next fetch if they do not reach the end of the log.
     ///
     /// A follower that asks for an offset inside a batch gets no records, and no further read until it repeats its fetch.
-    fn respond(
+    fn take_delivery(
         &mut self,
         follower: NodeId,
         id: PartitionId,
-        fetched: Fetched,
+        response: Fetched,
         new_batches: Vec<Batch>,
     ) -> Option<Delivery> {
         let hosted = self.hosted.get_mut(&id)?;
-        let fetch = fetched.fetch;
+        let fetch = response.fetch;
         let mut records = hosted.parked.remove(&follower)?.gathered_batches;
         let chunk_bytes = self.windows.chunk_bytes(follower).min(self.settings.answer_bytes);
         let fits_in_chunk =
@@ -253,21 +262,21 @@ impl Replicas {
         }
         let last_batch = records.last()?;
         let has_more = last_batch.end() < hosted.replica.log().end;
-        let is_strict = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
+        let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
         let is_short = charged_bytes(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
         let can_gather_more = has_more && is_short && fits_in_chunk;
-        if is_strict && can_gather_more {
+        if lacks_pipelining && can_gather_more {
             hosted.parked.insert(follower, Parked { gathered_batches: records, ..Parked::new(fetch) });
             self.touched.insert(id);
             return None;
         }
         self.windows.record_sent(follower, id, fetch, last_batch.end(), charged_bytes(&records));
-        if has_more && !is_strict {
+        if has_more && !lacks_pipelining {
             let predicted_fetch = Fetch { at: last_batch.end(), last_epoch: Some(last_batch.epoch), ..fetch };
             hosted.parked.insert(follower, Parked::new(predicted_fetch));
             self.touched.insert(id);
         }
-        Some(Delivery { partition: id, fetched, records })
+        Some(Delivery { partition: id, fetched: response, records })
     }
 
     /// Sends answers to a node. Short ones share a message.

@@ -23,9 +23,9 @@ const FEW_BATCHES: usize = 16;
 
 /// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
 /// their records.
-pub(super) fn charged_bytes(records: &[Batch]) -> usize {
-    let bytes: usize = records.iter().map(|batch| batch.records.len()).sum();
-    bytes.max(records.len().saturating_sub(FEW_BATCHES) * BATCH_MEMORY_BYTES)
+pub(super) fn charged_bytes(batches: &[Batch]) -> usize {
+    let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
+    bytes.max(batches.len().saturating_sub(FEW_BATCHES) * BATCH_MEMORY_BYTES)
 }
 
 /// The batches in memory of all logs.
@@ -72,11 +72,11 @@ impl Tails {
     }
 
     /// Returns the approximate memory that all batches take, in bytes.
-    pub(super) fn memory(&self) -> usize {
-        self.bytes + self.batches() * BATCH_MEMORY_BYTES
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes + self.batch_count() * BATCH_MEMORY_BYTES
     }
 
-    pub(super) fn batches(&self) -> usize {
+    pub(super) fn batch_count(&self) -> usize {
         self.partition_by_sequence.len()
     }
 }
@@ -112,7 +112,7 @@ impl Tail {
     }
 
     /// Removes the first batch if it ends at or before `durable`, so that the disk has it. Returns whether it did.
-    pub(super) fn evict_first(&mut self, tails: &mut Tails, durable: Offset) -> bool {
+    pub(super) fn try_evict_first(&mut self, tails: &mut Tails, durable: Offset) -> bool {
         let first = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable);
         let Some((sequence, batch)) = first else { return false };
         tails.remove(sequence, batch.records.len());
@@ -135,14 +135,14 @@ impl Tail {
     }
 
     /// Returns the batches from the one that contains `from` up to `until`: at least one, and others as long as all fit
-    /// into `bytes`. Returns `None` if the record at `from` is not in memory.
-    pub(super) fn read(&self, from: Offset, until: Offset, bytes: usize) -> Option<Vec<Batch>> {
+    /// into `bytes_max`. Returns `None` if the record at `from` is not in memory.
+    pub(super) fn read(&self, from: Offset, until: Offset, bytes_max: usize) -> Option<Vec<Batch>> {
         let position = self.batches.partition_point(|(_, batch)| batch.end() <= from);
         let (_, first_batch) = self.batches.get(position)?;
         if from < first_batch.first {
             return None;
         }
-        let mut remaining_bytes = bytes.saturating_sub(first_batch.records.len());
+        let mut remaining_bytes = bytes_max.saturating_sub(first_batch.records.len());
         let mut batches = Vec::new();
         for (_, batch) in self.batches.range(position..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ)) {
             let is_first = batch.first == first_batch.first;
@@ -183,8 +183,8 @@ mod tests {
         tail
     }
 
-    fn read(tail: &Tail, from: u64, until: u64, bytes: usize) -> Option<Vec<u64>> {
-        let batches = tail.read(Offset::new(from), Offset::new(until), bytes)?;
+    fn read(tail: &Tail, from: u64, until: u64, bytes_max: usize) -> Option<Vec<u64>> {
+        let batches = tail.read(Offset::new(from), Offset::new(until), bytes_max)?;
         Some(batches.iter().map(|batch| batch.first.value()).collect())
     }
 
@@ -207,10 +207,10 @@ mod tests {
         tail.truncate(&mut tails, Offset::new(7));
         assert_eq!((read(&tail, 3, 12, 100), tails.bytes()), (Some(vec![3, 5]), 20));
         assert_eq!(tail.end(), Some(Offset::new(7)));
-        assert!(tail.evict_first(&mut tails, Offset::new(6)));
-        assert!(!tail.evict_first(&mut tails, Offset::new(6)));
+        assert!(tail.try_evict_first(&mut tails, Offset::new(6)));
+        assert!(!tail.try_evict_first(&mut tails, Offset::new(6)));
         assert_eq!((tail.first(), tails.bytes()), (Some(Offset::new(5)), 10));
         tail.clear(&mut tails);
-        assert_eq!((tail.first(), tails.bytes(), tails.batches()), (None, 0, 0));
+        assert_eq!((tail.first(), tails.bytes(), tails.batch_count()), (None, 0, 0));
     }
 }

@@ -76,7 +76,7 @@ impl Tombstones {
     }
 
     /// Returns whether anything is left to expire.
-    pub(super) fn is_pending(&self) -> bool {
+    pub(super) fn has_unexpired_deletions(&self) -> bool {
         self.has_untimed_deletion || !self.deletions.is_empty()
     }
 

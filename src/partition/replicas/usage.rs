@@ -12,7 +12,7 @@ pub(super) const BATCH_OVERHEAD: u64 = 128;
 pub(super) struct Usage {
     pub(super) accepted_bytes: u64,
     /// The part of `accepted` that is durable.
-    pub(super) written: u64,
+    pub(super) written_bytes: u64,
     /// The part of `accepted` that replicas outside of the ISR have copied.
     pub(super) copied_bytes: u64,
     /// No further records are accepted from here on. `None` if the store does not measure its space.

@@ -47,7 +47,7 @@ impl WallClock {
     }
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `trust_delay`.
-    pub(super) fn note(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
+    pub(super) fn record_reading(&mut self, now: Instant, time: WallSeconds, trust_delay: Duration) {
         let agrees_with = |reading: Reading| reading.extrapolate_to(now).0.abs_diff(time.0) <= CLOCK_SKEW_MAX;
         if agrees_with(self.last_reading) {
             self.last_reading = Reading { time, at: now };
@@ -103,9 +103,9 @@ mod tests {
     /// A clock that has been steady for two minutes.
     fn proven() -> WallClock {
         let mut clock = WallClock::start(at(0), WallSeconds(1000));
-        clock.note(at(60), WallSeconds(1060), PROVES_AFTER);
+        clock.record_reading(at(60), WallSeconds(1060), PROVES_AFTER);
         assert!(!clock.is_trusted());
-        clock.note(at(120), WallSeconds(1121), PROVES_AFTER);
+        clock.record_reading(at(120), WallSeconds(1121), PROVES_AFTER);
         assert!(clock.is_trusted());
         clock
     }
@@ -114,19 +114,23 @@ mod tests {
     fn clock_jump_is_adopted_after_steady_period() {
         let mut clock = proven();
         for second in [130, 140, 210] {
-            clock.note(at(second), WallSeconds(900_000 + u32::try_from(second).unwrap()), PROVES_AFTER);
+            clock.record_reading(
+                at(second),
+                WallSeconds(900_000 + u32::try_from(second).unwrap()),
+                PROVES_AFTER,
+            );
             assert_eq!(clock.now(at(second)).0, 1001 + u32::try_from(second).unwrap());
         }
-        clock.note(at(220), WallSeconds(900_220), PROVES_AFTER);
+        clock.record_reading(at(220), WallSeconds(900_220), PROVES_AFTER);
         assert_eq!((clock.now(at(230)), clock.is_trusted()), (WallSeconds(900_230), true));
     }
 
     #[test]
     fn brief_clock_error_is_ignored() {
         let mut clock = proven();
-        clock.note(at(130), WallSeconds(0), PROVES_AFTER);
-        clock.note(at(140), WallSeconds(1140), PROVES_AFTER);
-        clock.note(at(300), WallSeconds(0), PROVES_AFTER);
+        clock.record_reading(at(130), WallSeconds(0), PROVES_AFTER);
+        clock.record_reading(at(140), WallSeconds(1140), PROVES_AFTER);
+        clock.record_reading(at(300), WallSeconds(0), PROVES_AFTER);
         assert_eq!(clock.now(at(300)), WallSeconds(1300), "it has stepped anew");
     }
 
@@ -134,7 +138,7 @@ mod tests {
     fn new_clock_is_corrected_immediately_and_detects_being_behind_log() {
         let mut clock = WallClock::start(at(0), WallSeconds(10));
         assert!(clock.is_behind(at(0), WallSeconds(1000)) && !clock.is_behind(at(0), WallSeconds(50)));
-        clock.note(at(10), WallSeconds(1010), PROVES_AFTER);
+        clock.record_reading(at(10), WallSeconds(1010), PROVES_AFTER);
         assert_eq!(clock.now(at(10)), WallSeconds(1010));
         assert!(!clock.is_behind(at(10), WallSeconds(1000)));
         assert!(WallClock::start(at(0), WallSeconds(0)).is_behind(at(0), WallSeconds(0)), "it was never set");

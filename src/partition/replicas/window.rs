@@ -51,9 +51,9 @@ pub(super) struct Windows {
     /// Upper bound of every window, from the settings.
     bytes_max: usize,
     /// Followers that may have room for a partition that waits.
-    unblocked: BTreeSet<NodeId>,
+    unblocked_followers: BTreeSet<NodeId>,
     /// Number of the last probe to any follower.
-    last_probe: u64,
+    last_probe_number: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -108,7 +108,7 @@ struct Chunk {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum WindowProgress {
     /// No records are in flight any longer, so the fetch needs a response.
-    Ended,
+    NothingInFlight,
     /// Some have arrived, and others follow.
     Advanced,
     /// No records have arrived since the last fetch. They may be slow or lost.
@@ -117,7 +117,12 @@ pub(super) enum WindowProgress {
 
 impl Windows {
     pub(super) fn new(bytes_max: usize) -> Windows {
-        Windows { followers: SortedMap::new(), bytes_max, unblocked: BTreeSet::new(), last_probe: 0 }
+        Windows {
+            followers: SortedMap::new(),
+            bytes_max,
+            unblocked_followers: BTreeSet::new(),
+            last_probe_number: 0,
+        }
     }
 
     fn free_space(&self, follower: &Follower) -> usize {
@@ -131,7 +136,7 @@ impl Windows {
     }
 
     /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
-    pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
+    pub(super) fn queue_if_blocked(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
         let is_busy =
             |follower: &Follower| self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty();
         let must_wait = self.followers.get(&node).is_some_and(is_busy);
@@ -144,7 +149,7 @@ impl Windows {
 
     /// Returns the next queued partition for which there is room.
     pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
-        while let Some(node) = self.unblocked.first().copied() {
+        while let Some(node) = self.unblocked_followers.first().copied() {
             let has_capacity =
                 self.followers.get(&node).is_some_and(|follower| self.free_space(follower) > 0);
             if has_capacity
@@ -153,14 +158,14 @@ impl Windows {
             {
                 return Some((node, partition));
             }
-            self.unblocked.remove(&node);
+            self.unblocked_followers.remove(&node);
         }
         None
     }
 
     /// Returns whether [`next_admitted`](Self::next_admitted) has work.
     pub(super) fn has_unblocked_followers(&self) -> bool {
-        !self.unblocked.is_empty()
+        !self.unblocked_followers.is_empty()
     }
 
     /// Counts the bytes of a disk read.
@@ -173,7 +178,7 @@ impl Windows {
         let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
         follower.bytes -= bytes;
         if !follower.waiting_partitions.is_empty() {
-            self.unblocked.insert(node);
+            self.unblocked_followers.insert(node);
         }
     }
 
@@ -194,7 +199,7 @@ impl Windows {
             number: follower.last_sent_chunk,
             end,
             bytes,
-            next_probe_number: self.last_probe + 1,
+            next_probe_number: self.last_probe_number + 1,
         });
         follower.bytes += bytes;
         // A single batch can exceed a chunk.
@@ -203,17 +208,19 @@ impl Windows {
 
     /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
     ///
-    /// A follower that `is_strict` does not support pipelining: it ignores the responses to its earlier fetches.
+    /// A follower that `lacks_pipelining` does not support pipelining: it ignores the responses to its earlier fetches.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
         node: NodeId,
         partition: PartitionId,
         fetch: Fetch,
-        is_strict: bool,
+        lacks_pipelining: bool,
     ) -> WindowProgress {
-        let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::Ended };
-        let Some(in_flight) = follower.in_flight.get_mut(&partition) else { return WindowProgress::Ended };
+        let Some(follower) = self.followers.get_mut(&node) else { return WindowProgress::NothingInFlight };
+        let Some(in_flight) = follower.in_flight.get_mut(&partition) else {
+            return WindowProgress::NothingInFlight;
+        };
         let previous_fetch = in_flight.fetch;
         let mut acknowledged_bytes = 0;
         while let Some(chunk) = in_flight.chunks.pop_front_if(|chunk| chunk.end <= fetch.at) {
@@ -225,21 +232,22 @@ impl Windows {
         }
         let is_same_session_and_epoch =
             previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
-        let is_wanted = is_same_session_and_epoch && (previous_fetch == fetch || !is_strict);
+        let is_usable_by_follower =
+            is_same_session_and_epoch && (previous_fetch == fetch || !lacks_pipelining);
         // A chunk is lost if a probe that travelled behind it was echoed.
         let may_be_on_link = in_flight
             .chunks
             .front()
             .is_some_and(|chunk| follower.last_echoed_probe < chunk.next_probe_number);
-        let may_arrive = is_wanted && may_be_on_link;
+        let may_arrive = is_usable_by_follower && may_be_on_link;
         if may_arrive {
             in_flight.fetch = fetch;
         }
         follower.window.acknowledge(now, acknowledged_bytes);
         self.release(node, acknowledged_bytes);
         if !may_arrive {
-            self.forget(node, partition);
-            return WindowProgress::Ended;
+            self.abandon_in_flight(node, partition);
+            return WindowProgress::NothingInFlight;
         }
         if acknowledged_bytes > 0 { WindowProgress::Advanced } else { WindowProgress::Stalled }
     }
@@ -260,7 +268,12 @@ impl Windows {
     }
 
     /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns `false` if it need not wait.
-    pub(super) fn defer(&mut self, node: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
+    pub(super) fn defer_if_copies_queued(
+        &mut self,
+        node: NodeId,
+        partition: PartitionId,
+        fetch: Fetch,
+    ) -> bool {
         let must_wait = self.has_queued_copies(node, partition, &fetch);
         let Some(follower) = self.followers.get_mut(&node) else { return false };
         if must_wait {
@@ -273,8 +286,8 @@ impl Windows {
 
     /// Returns the next probe of the leader with this session.
     pub(super) fn next_probe(&mut self, session: NodeEpoch) -> WindowProbe {
-        self.last_probe += 1;
-        WindowProbe { session, number: self.last_probe }
+        self.last_probe_number += 1;
+        WindowProbe { session, number: self.last_probe_number }
     }
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
@@ -284,13 +297,13 @@ impl Windows {
         let deferred = core::mem::take(&mut follower.deferred_fetches);
         let previous_echo = follower.last_echoed_probe;
         follower.last_echoed_probe = previous_echo.max(probe.number);
-        let is_overtaken = |chunk: &Chunk| {
+        let is_overtaken_by_probe = |chunk: &Chunk| {
             previous_echo < chunk.next_probe_number && chunk.next_probe_number <= follower.last_echoed_probe
         };
         let overtaken_transfers = follower
             .in_flight
             .iter()
-            .filter(|(_, in_flight)| in_flight.chunks.front().is_some_and(is_overtaken));
+            .filter(|(_, in_flight)| in_flight.chunks.front().is_some_and(is_overtaken_by_probe));
         overtaken_transfers
             .map(|(partition, in_flight)| (*partition, in_flight.fetch))
             .chain(deferred)
@@ -298,7 +311,7 @@ impl Windows {
     }
 
     /// Abandons the records of a partition that are in flight to a follower, which frees their part of the window.
-    pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
+    pub(super) fn abandon_in_flight(&mut self, node: NodeId, partition: PartitionId) {
         let Some(follower) = self.followers.get_mut(&node) else { return };
         let Some(in_flight) = follower.in_flight.remove(&partition) else { return };
         if let Some(last_chunk) = in_flight.chunks.back().copied() {
@@ -313,13 +326,13 @@ impl Windows {
     }
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
-    pub(super) fn keep_only(&mut self, followers: &[NodeId], partition: PartitionId) {
+    pub(super) fn abandon_except_to(&mut self, followers: &[NodeId], partition: PartitionId) {
         let is_removed = |(node, follower): &(&NodeId, &Follower)| {
             !followers.contains(node) && follower.in_flight.contains_key(&partition)
         };
         let removed: Vec<NodeId> = self.followers.iter().filter(is_removed).map(|(node, _)| *node).collect();
         for node in removed {
-            self.forget(node, partition);
+            self.abandon_in_flight(node, partition);
         }
     }
 }
@@ -348,11 +361,11 @@ mod tests {
         let mut windows = Windows::new(usize::MAX);
         let node = NodeId::new(2).unwrap();
         for epoch in [1, 2] {
-            assert!(!windows.defer(node, partition(0), fetch_in(epoch)));
+            assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(epoch)));
             windows.record_sent(node, partition(0), fetch_in(epoch), Offset::new(1), 1000);
             windows.on_fetch(Instant::ORIGIN, node, partition(0), fetch_in(epoch + 1), false);
         }
-        assert!(windows.defer(node, partition(0), fetch_in(3)));
+        assert!(windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
         (windows, node)
     }
 
@@ -361,7 +374,7 @@ mod tests {
         let (mut windows, node) = after_two_copies();
         let probe = windows.next_probe(NodeEpoch::new(1));
         assert_eq!(windows.on_echo(node, probe), [(partition(0), fetch_in(3))]);
-        assert!(!windows.defer(node, partition(0), fetch_in(3)));
+        assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
     }
 
     #[test]
@@ -370,6 +383,6 @@ mod tests {
         let at = Offset::new(1);
         windows.record_sent(node, partition(1), fetch_in(1), at, 1000);
         windows.on_fetch(Instant::ORIGIN, node, partition(1), Fetch { at, ..fetch_in(1) }, false);
-        assert!(!windows.defer(node, partition(0), fetch_in(3)));
+        assert!(!windows.defer_if_copies_queued(node, partition(0), fetch_in(3)));
     }
 }

@@ -19,7 +19,7 @@ impl Replicas {
 
     /// Returns the space that the durable records of this process have taken, in bytes.
     pub(crate) fn written_total(&self) -> u64 {
-        self.usage.written
+        self.usage.written_bytes
     }
 
     /// Returns the space of the records that replicas outside of the ISR have copied in this process, in bytes.
@@ -78,7 +78,7 @@ impl Replicas {
     /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(marks.bytes);
-        self.usage.written = self.usage.written.max(marks.accepted_bytes);
+        self.usage.written_bytes = self.usage.written_bytes.max(marks.accepted_bytes);
         self.touched.append(&mut self.postponed);
         for ReplicaMark { partition, incarnation, mark } in marks.marks {
             if let Some(hosted) = self.hosted.get_mut(&partition)
@@ -93,10 +93,10 @@ impl Replicas {
 
     /// Removes the oldest batches from memory while there are too many bytes, as far as they are on the disk.
     fn evict_tails(&mut self) {
-        while self.tails.memory() > self.settings.tail_bytes {
+        while self.tails.memory_bytes() > self.settings.tail_bytes {
             let oldest_hosted = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
             let Hosted { tail, replica, .. } = oldest_hosted.expect("a tail is cleared with its replica");
-            let is_evicted = tail.evict_first(&mut self.tails, replica.log().durable);
+            let is_evicted = tail.try_evict_first(&mut self.tails, replica.log().durable);
             if !is_evicted {
                 return;
             }

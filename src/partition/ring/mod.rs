@@ -64,22 +64,22 @@ const POINTS_MAX: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct HashRing {
     /// Number of points of a node of weight 1.
-    points: u32,
+    points_per_weight: u32,
     /// Number of each node, by its ID.
     index_by_id: SortedMap<String, u32>,
     /// Nodes by number. The number of a removed node is used again.
     nodes: Vec<Option<RingNode>>,
     /// IDs of the same nodes; empty for a free number.
-    ids: Vec<Box<str>>,
+    id_by_index: Vec<Box<str>>,
     /// Number of the rack of each of these nodes. A node without a rack has a number of its own.
-    racks: Vec<usize>,
+    rack_by_index: Vec<usize>,
     /// Number of distinct racks, counted in the same way.
     rack_count: usize,
     /// Position of each point and the number of its node, in ascending order. Of two points at one position, that of
     /// the smaller ID is first.
-    ring: Vec<(u64, u32)>,
+    points: Vec<(u64, u32)>,
     /// The same list with only the upper halves of the positions: less memory to read in a lookup.
-    compact_ring: Vec<(u32, u32)>,
+    compact_points: Vec<(u32, u32)>,
     /// For each of 2^`bits` equal parts of the ring, the first point that is not before it.
     cell_starts: Vec<u32>,
     cell_bits: u32,
@@ -88,7 +88,7 @@ pub struct HashRing {
 // The other fields follow from these, except for the numbers of the nodes, which depend on the order of insertion.
 impl PartialEq for HashRing {
     fn eq(&self, other: &HashRing) -> bool {
-        self.points == other.points && self.nodes().eq(other.nodes())
+        self.points_per_weight == other.points_per_weight && self.nodes().eq(other.nodes())
     }
 }
 
@@ -174,14 +174,14 @@ impl HashRing {
     #[must_use]
     pub fn new(points: u32) -> HashRing {
         let mut ring = HashRing {
-            points: points.max(1),
+            points_per_weight: points.max(1),
             index_by_id: SortedMap::new(),
             nodes: Vec::new(),
-            ids: Vec::new(),
-            racks: Vec::new(),
+            id_by_index: Vec::new(),
+            rack_by_index: Vec::new(),
             rack_count: 0,
-            ring: Vec::new(),
-            compact_ring: Vec::new(),
+            points: Vec::new(),
+            compact_points: Vec::new(),
             cell_starts: Vec::new(),
             cell_bits: 0,
         };
@@ -213,16 +213,16 @@ impl HashRing {
             if is_repeated || self.index_by_id.contains_key(&node.id) {
                 return Err(RingError::Known(node.id.clone()));
             }
-            added_points += self.points_of(node)?;
+            added_points += self.point_count_of(node)?;
         }
-        if to_u64(self.ring.len()) + added_points > u64::from(u32::MAX) {
+        if to_u64(self.points.len()) + added_points > u64::from(u32::MAX) {
             return Err(RingError::Full);
         }
         let mut new_points: Vec<(u64, u32)> = Vec::new();
         for node in nodes {
             let node_index = self.allocate_index(node.id.clone());
             let id_hash = hash::node(&node.id);
-            let point_count = u32::try_from(self.points_of(&node)?).expect("it is within the bound");
+            let point_count = u32::try_from(self.point_count_of(&node)?).expect("it is within the bound");
             new_points.extend((0..point_count).map(|point| (hash::point(id_hash, point), node_index)));
             self.nodes[to_usize(node_index)] = Some(node);
         }
@@ -238,7 +238,7 @@ impl HashRing {
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
         let node_index = self.index_by_id.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
         self.nodes[to_usize(node_index)] = None;
-        self.ring.retain(|(_, owner)| *owner != node_index);
+        self.points.retain(|(_, owner)| *owner != node_index);
         self.build_index();
         Ok(())
     }
@@ -272,7 +272,7 @@ impl HashRing {
     /// Returns the owner of a [key](hash::key), or `None` if there are no nodes.
     #[must_use]
     pub fn owner(&self, key: u64) -> Option<&str> {
-        let (_, node_index) = self.compact_ring.get(self.next_point(hash::place(key)))?;
+        let (_, node_index) = self.compact_points.get(self.next_point(hash::place(key)))?;
         self.id_of(*node_index)
     }
 
@@ -289,14 +289,14 @@ impl HashRing {
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
         let skipped_max = count - chosen_max;
         let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
-        let (before, after) = self.compact_ring.split_at(self.next_point(hash::place(key)));
+        let (before, after) = self.compact_points.split_at(self.next_point(hash::place(key)));
         for (_, node_index) in after.iter().chain(before) {
             if chosen.len() + skipped.len() == count {
                 break;
             }
-            let is_taken =
+            let conflicts_with_chosen =
                 if is_spread { self.shares_rack(*node_index, &chosen) } else { chosen.contains(node_index) };
-            if !is_taken {
+            if !conflicts_with_chosen {
                 chosen.push(*node_index);
             } else if skipped.len() < skipped_max
                 && !chosen.contains(node_index)
@@ -313,31 +313,31 @@ impl HashRing {
     #[must_use]
     pub fn diff(&self, old: &HashRing) -> Vec<Moved> {
         // Between two neighboring points of both rings together, all keys have the same owner.
-        let positions = self.ring.iter().chain(&old.ring).map(|(position, _)| *position);
+        let positions = self.points.iter().chain(&old.points).map(|(position, _)| *position);
         let range_ends: BTreeSet<u64> = positions.collect();
         let Some(last_end) = range_ends.last() else { return Vec::new() };
         let mut moved_ranges: Vec<Moved> = Vec::new();
         let mut previous_end = *last_end;
         for end in &range_ends {
-            let from = old.owner_at(*end);
-            let to = self.owner_at(*end);
+            let old_owner = old.owner_at(*end);
+            let new_owner = self.owner_at(*end);
             let first = previous_end.wrapping_add(1);
             previous_end = *end;
-            if from == to {
+            if old_owner == new_owner {
                 continue;
             }
             if let Some(previous) = moved_ranges.last_mut()
                 && previous.last.wrapping_add(1) == first
-                && previous.from.as_deref() == from
-                && previous.to.as_deref() == to
+                && previous.from.as_deref() == old_owner
+                && previous.to.as_deref() == new_owner
             {
                 previous.last = *end;
             } else {
                 moved_ranges.push(Moved {
                     first,
                     last: *end,
-                    from: from.map(str::to_owned),
-                    to: to.map(str::to_owned),
+                    from: old_owner.map(str::to_owned),
+                    to: new_owner.map(str::to_owned),
                 });
             }
         }
@@ -366,7 +366,7 @@ impl HashRing {
         let mut owners: Vec<u32> = vec![0; keys.len()];
         for key_index in key_order {
             let start = self.next_point(hash::place(keys[key_index]));
-            let (before, after) = self.ring.split_at(start);
+            let (before, after) = self.points.split_at(start);
             let mut clockwise = after.iter().chain(before).map(|(_, owner)| *owner);
             let owner =
                 clockwise.find(|owner| capacities[to_usize(*owner)] > 0).expect("there is room for all");
@@ -387,16 +387,18 @@ impl HashRing {
     }
 
     fn owner_at(&self, position: u64) -> Option<&str> {
-        let (_, node_index) = self.ring.get(self.next_point(position))?;
+        let (_, node_index) = self.points.get(self.next_point(position))?;
         self.id_of(*node_index)
     }
 
     fn id_of(&self, node_index: u32) -> Option<&str> {
-        self.ids.get(to_usize(node_index)).map(|id| &**id)
+        self.id_by_index.get(to_usize(node_index)).map(|id| &**id)
     }
 
     fn shares_rack(&self, node_index: u32, chosen: &[u32]) -> bool {
-        chosen.iter().any(|other| self.racks[to_usize(*other)] == self.racks[to_usize(node_index)])
+        chosen
+            .iter()
+            .any(|other| self.rack_by_index[to_usize(*other)] == self.rack_by_index[to_usize(node_index)])
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
@@ -404,21 +406,21 @@ impl HashRing {
         let cell = if self.cell_bits == 0 { 0 } else { to_usize(position >> (u64::BITS - self.cell_bits)) };
         let mut point_index = to_usize(self.cell_starts[cell]);
         let position_upper_half = upper_half(position);
-        while self.compact_ring.get(point_index).is_some_and(|(point, _)| *point < position_upper_half) {
+        while self.compact_points.get(point_index).is_some_and(|(point, _)| *point < position_upper_half) {
             point_index += 1;
         }
         // Points with the same upper half are rare; compare their full positions.
         let is_before = |(point, _): (u64, u32)| point < position;
-        while self.compact_ring.get(point_index).is_some_and(|(point, _)| *point == position_upper_half)
-            && is_before(self.ring[point_index])
+        while self.compact_points.get(point_index).is_some_and(|(point, _)| *point == position_upper_half)
+            && is_before(self.points[point_index])
         {
             point_index += 1;
         }
-        if point_index == self.ring.len() { 0 } else { point_index }
+        if point_index == self.points.len() { 0 } else { point_index }
     }
 
-    fn points_of(&self, node: &RingNode) -> Result<u64, RingError> {
-        let points = u64::from(self.points) * u64::from(node.weight);
+    fn point_count_of(&self, node: &RingNode) -> Result<u64, RingError> {
+        let points = u64::from(self.points_per_weight) * u64::from(node.weight);
         match points {
             0 => Err(RingError::Weightless(node.id.clone())),
             1..=POINTS_MAX => Ok(points),
@@ -449,8 +451,8 @@ impl HashRing {
             position.cmp(other_position).then_with(|| id_of(*node).cmp(&id_of(*other_node)))
         };
         new_points.sort_unstable_by(compare_points);
-        let mut merged = Vec::with_capacity(self.ring.len() + new_points.len());
-        let mut old_points = &self.ring[..];
+        let mut merged = Vec::with_capacity(self.points.len() + new_points.len());
+        let mut old_points = &self.points[..];
         for point in new_points {
             let (before, after) =
                 old_points.split_at(old_points.partition_point(|old| compare_points(old, &point).is_lt()));
@@ -459,14 +461,14 @@ impl HashRing {
             old_points = after;
         }
         merged.extend_from_slice(old_points);
-        self.ring = merged;
+        self.points = merged;
         self.build_index();
     }
 
     /// Gives each rack the number of its first node.
     fn index_racks(&mut self) {
         let mut rack_by_name: SortedMap<&str, usize> = SortedMap::new();
-        self.racks.clear();
+        self.rack_by_index.clear();
         self.rack_count = 0;
         for (node_index, node) in self.nodes.iter().enumerate() {
             let name = node.as_ref().and_then(|node| node.rack.as_deref());
@@ -474,24 +476,24 @@ impl HashRing {
             if node.is_some() && rack == node_index {
                 self.rack_count += 1;
             }
-            self.racks.push(rack);
+            self.rack_by_index.push(rack);
         }
     }
 
     fn build_index(&mut self) {
         self.index_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
-        self.ids = self.nodes.iter().map(id).collect();
+        self.id_by_index = self.nodes.iter().map(id).collect();
         // At most a quarter as many cells as points.
-        self.cell_bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
-        self.compact_ring.clear();
-        self.compact_ring
-            .extend(self.ring.iter().map(|(position, node_index)| (upper_half(*position), *node_index)));
+        self.cell_bits = self.points.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
+        self.compact_points.clear();
+        self.compact_points
+            .extend(self.points.iter().map(|(position, node_index)| (upper_half(*position), *node_index)));
         self.cell_starts.clear();
         let mut point_index = 0;
         for cell in 0..1_u64 << self.cell_bits {
             let cell_start = if self.cell_bits == 0 { 0 } else { cell << (u64::BITS - self.cell_bits) };
-            while self.ring.get(point_index).is_some_and(|(point, _)| *point < cell_start) {
+            while self.points.get(point_index).is_some_and(|(point, _)| *point < cell_start) {
                 point_index += 1;
             }
             self.cell_starts.push(u32::try_from(point_index).expect("the ring is bounded"));

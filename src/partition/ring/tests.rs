@@ -5,7 +5,7 @@ use core::assert_matches;
 use super::*;
 use crate::base::primitives::to_usize;
 
-fn ring(ids: &[&str]) -> HashRing {
+fn points(ids: &[&str]) -> HashRing {
     let mut ring = HashRing::new(128);
     ring.add_nodes(ids.iter().map(|id| RingNode::new(id))).unwrap();
     ring
@@ -163,7 +163,7 @@ fn replicas_match_a_walk_around_the_whole_ring() {
         ring.add_nodes(racks.chars().enumerate().map(node)).unwrap();
         ring.remove_node("0").unwrap();
         for key in keys(50) {
-            let (before, after) = ring.ring.split_at(ring.next_point(hash::place(key)));
+            let (before, after) = ring.points.split_at(ring.next_point(hash::place(key)));
             let mut seen = BTreeSet::new();
             let numbers =
                 after.iter().chain(before).map(|(_, number)| *number).filter(|number| seen.insert(*number));
@@ -217,7 +217,7 @@ fn bounded_assignment_respects_bound_and_ignores_key_order() {
 fn every_position_has_an_owner() {
     let mut ring = HashRing::new(1);
     ring.add_nodes(["a", "b", "c"].map(RingNode::new)).unwrap();
-    let mut points = ring.ring.clone();
+    let mut points = ring.points.clone();
     points.sort_unstable();
     for (at, owner) in &points {
         assert_eq!(ring.owner_at(*at), ring.id_of(*owner), "a point owns its own place");
@@ -231,8 +231,8 @@ fn every_position_has_an_owner() {
 #[test]
 fn position_belongs_to_first_point_at_or_after_it() {
     let ring = ring(&["a", "b", "c", "d"]);
-    for (at, (point, _)) in ring.ring.iter().enumerate() {
-        let after = if at + 1 == ring.ring.len() { 0 } else { at + 1 };
+    for (at, (point, _)) in ring.points.iter().enumerate() {
+        let after = if at + 1 == ring.points.len() { 0 } else { at + 1 };
         assert_eq!(ring.next_point(*point), at);
         assert_eq!(ring.next_point(point.wrapping_sub(1)), at);
         assert_eq!(ring.next_point(point.wrapping_add(1)), after);

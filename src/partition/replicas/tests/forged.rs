@@ -59,7 +59,7 @@ fn empty_or_overlapping_tombstone_is_ignored() {
         ];
         world
             .follower()
-            .handle_restart(leader, Restart { partition, fetch, start: Offset::new(10), deleted });
+            .handle_out_of_range(leader, Restart { partition, fetch, start: Offset::new(10), deleted });
         let is_known = |producer| world.follower().remembers(partition, Stamp { producer, sequence: 0 });
         assert_eq!([valid, invalid].map(is_known), [true, false]);
     }

@@ -614,7 +614,7 @@ fn topic_deletion_cost_is_proportional_to_deleted_partitions() {
     }
     world.run();
     let steps = |world: &World| world.hosts[&id(1)].replicas.tails.steps;
-    assert_eq!((world.hosts[&id(1)].replicas.tails.batches(), steps(&world)), (80, 0));
+    assert_eq!((world.hosts[&id(1)].replicas.tails.batch_count(), steps(&world)), (80, 0));
     let topic = world.topic;
     world.order(Command::DeleteTopic { topic });
     assert_eq!(steps(&world), 80, "each batch is looked at once");
