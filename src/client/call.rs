@@ -77,7 +77,7 @@ pub enum Next {
 enum RequestEffect {
     /// It changes nothing.
     Read,
-    /// It is executed once, or names what it changes.
+    /// A repetition has no further effect, because the request is deduplicated or names the state that it wants.
     Idempotent,
     /// A second attempt could repeat the change.
     NotIdempotent,
@@ -102,7 +102,8 @@ impl RequestEffect {
             | Request::FollowMetadata { .. }
             | Request::Explain { .. } => RequestEffect::Read,
             Request::QueryStale { .. } => {
-                // A stale query can wrap a node request. One for records never does, and decoding it would copy them.
+                // Node requests are encoded as stale queries. Requests that carry records are never node requests, and are
+                // skipped because decoding them would copy the records.
                 if !request.is_of_records()
                     && let RemoteRequest::Node(request) = RemoteRequest::from(request.clone())
                 {
@@ -189,12 +190,14 @@ pub struct Call {
     was_last_attempt_local: bool,
     /// Whether the last attempt followed a redirect without a backoff.
     followed_redirect: bool,
+    /// Which nodes have refused the client's certificate during this request.
     refusals: Refusals,
     /// Whether the request has a command for the state machine.
     has_command: bool,
     deadline: Instant,
+    /// `None` before the first attempt.
     first_attempt_at: Option<Instant>,
-    /// Time at which the last attempt began.
+    /// Time at which the last attempt began. It has no meaning before the first one.
     attempt_started_at: Instant,
 }
 
@@ -245,7 +248,7 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
-        // Any rejection other than a revoked certificate returns from the match, so this is exact where it is used.
+        // The only rejection that reaches the code after the `match` is that of a revoked certificate.
         let is_certificate_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
         let (reason, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
@@ -296,7 +299,7 @@ impl Call {
         };
         self.avoid_node(now, address, is_certificate_refused, nodes);
         let is_cut_short = !may_have_happened && now >= self.deadline;
-        // An attempt that the deadline cuts short says less than the one before.
+        // If the deadline has cut this attempt short, the previous attempt's reason is more informative.
         let reason = match self.attempts.last_reason.take() {
             Some(previous_reason) if is_cut_short => previous_reason,
             Some(_) | None => reason_at(address, &reason),
@@ -323,7 +326,8 @@ impl Call {
         } else {
             nodes.avoid(now, address);
         }
-        // Otherwise the client would keep to a node that is cut off, and has missed its revocation.
+        // If most nodes refuse the certificate, they are not at fault. Avoiding them would make the client stick to a node that
+        // is cut off and has missed the revocation.
         for address in self.refusals.refusing_nodes_if_majority() {
             nodes.stop_avoiding(address);
         }
@@ -343,7 +347,8 @@ impl Call {
         {
             return Next::Done(Err(ClientError::AnswerTooLarge { length, limit }));
         }
-        let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), false);
+        let may_have_happened = false;
+        let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), may_have_happened);
         let can_retry_succeed = if self.was_last_attempt_local {
             // The local node must not change which remote node is preferred, so a copy evaluates its rejection.
             nodes.avoid_local(now);
@@ -378,7 +383,7 @@ impl Call {
         }
         let Some(first_attempt_at) = self.first_attempt_at else { return false };
         let timeout = self.deadline.saturating_since(first_attempt_at);
-        // At most 10% of the timeout is given up for this.
+        // The margin is at most 10% of the timeout.
         let margin = REJECTION_TIME.min(timeout / 10);
         now + margin > self.deadline
     }
@@ -386,7 +391,7 @@ impl Call {
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
         let timeout = self.deadline.saturating_since(self.first_attempt_at.unwrap_or(now));
-        // At most 40% of the timeout is given up for this.
+        // The margin is at most 40% of the timeout.
         let margin = BUSY_LEADER_TIME.min(timeout / 5 * 2);
         self.has_command && !self.may_have_happened() && now + margin > self.deadline
     }

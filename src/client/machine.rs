@@ -132,6 +132,7 @@ pub struct ClientMachine {
     nodes: Nodes,
     backoff_rng: Stream,
     now: Instant,
+    /// Requests without an outcome, by ID.
     requests: SortedMap<u64, PendingRequest>,
     /// The timer of each request, with its ID: its next retry, the timeout of its attempt, or its deadline.
     timers: BTreeSet<(Instant, u64)>,
@@ -153,19 +154,22 @@ struct Session {
 #[derive(Clone, Debug)]
 struct PendingRequest {
     kind: RequestKind,
+    /// Retry state.
     call: Call,
-    /// Number of the last attempt.
+    /// Number of the last attempt, or 0 before the first.
     attempt: u64,
     /// Address of the node that got the last attempt, while that attempt may still be answered.
     sent_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
     silent_attempts: Vec<SilentAttempt>,
+    /// Time of this request's entry in `timers`.
     timer_at: Instant,
 }
 
 /// An attempt that has timed out without an answer.
 #[derive(Clone, Debug)]
 struct SilentAttempt {
+    /// Number of the attempt within its request.
     number: u64,
     to: PeerName,
     attempt_started_at: Instant,
@@ -220,6 +224,8 @@ impl ClientMachine {
         self.requests.insert(id, pending);
     }
 
+    /// Begins a command in a session. `number` is the reserved sequence number of a renewal or of the session's end. With `None`,
+    /// the command waits until it is assigned one.
     fn execute(
         &mut self,
         id: u64,
@@ -236,7 +242,7 @@ impl ClientMachine {
                 .outputs
                 .push_back(ClientOutput::Done { id, result: Err(ClientError::SessionExpired) });
         };
-        // The retry state depends only on the kind of the request, so this placeholder is never sent.
+        // This request only initializes the retry state, and is never sent. `send` builds the real one for each attempt.
         let placeholder_request = Request::Propose(Proposal::Once {
             ticket: session_state.numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
@@ -307,7 +313,7 @@ impl ClientMachine {
         pending.sent_to = Some(to.clone());
         let attempt = pending.attempt;
         let deadline = pending.call.deadline();
-        // A lease must have time for a renewal at another node.
+        // A renewal times out sooner, so that another node can still be tried before the lease expires.
         let first_timeout = match &pending.kind {
             RequestKind::InSession { session, number: Some(Numbers::RENEWAL), .. } => {
                 self.sessions.get(session).map_or(ATTEMPT_TIMEOUT, |session_state| {
@@ -320,7 +326,8 @@ impl ClientMachine {
         for _ in &pending.silent_attempts {
             timeout = timeout.saturating_mul(2);
         }
-        // The silent attempt can arrive after later requests. An administrative one would then undo them.
+        // To hedge is to send a copy to another node while this attempt is unanswered. Either copy can then arrive after later
+        // requests. That is harmless for reads and sessions, but a late administrative request would undo later ones.
         let may_hedge = pending.call.is_read()
             || matches!(request, Request::Propose(Proposal::Once { .. } | Proposal::Open { .. }));
         let hedges_before_deadline = may_hedge && timeout < deadline.saturating_since(self.now);
@@ -337,6 +344,7 @@ impl ClientMachine {
 
     fn on_attempt_outcome(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
+        // The address of the attempt, or `None` if its outcome is to be ignored.
         let address = match pending.silent_attempts.iter().find(|silent| silent.number == attempt) {
             // A silent attempt was counted as failed when it timed out, so only a late success matters.
             Some(_) if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) => None,
@@ -368,7 +376,7 @@ impl ClientMachine {
 
     fn handle_result(&mut self, id: u64, result: Result<Reply, ClientError>) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
-        // A command may continue under a new number, which no earlier attempt has.
+        // If the command is retried under a new sequence number, late answers for the old number must not count.
         pending.silent_attempts.clear();
         match (&mut pending.kind, result) {
             (
@@ -444,6 +452,7 @@ impl Machine for ClientMachine {
 
     fn handle(&mut self, now: Instant, input: ClientInput) {
         self.set_time(now);
+        // A new request cancels a pending one with the same ID.
         if let ClientInput::Ask { id, .. } | ClientInput::Execute { id, .. } | ClientInput::End { id, .. } =
             input
         {
@@ -474,6 +483,7 @@ impl Machine for ClientMachine {
         {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
             if let Some(to) = pending.sent_to.take() {
+                // The attempt in flight has timed out.
                 pending.silent_attempts.push(SilentAttempt {
                     number: pending.attempt,
                     to: to.clone(),
@@ -481,6 +491,7 @@ impl Machine for ClientMachine {
                 });
                 self.end_attempt(id, &to, Err(Failure::Lost("no answer in time".to_owned())));
             } else {
+                // The backoff has ended, or the deadline has passed, in which case `send` fails the request.
                 self.send(id);
             }
             self.assign_numbers();

@@ -189,14 +189,14 @@ impl Nodes {
             self.out_of_service.remove(sent_to);
         }
         match rejection {
-            // A node that names its own address answers at the address of the leader: the hint does not help.
             Rejection::NotLeader { address, .. } => {
                 let has_just_failed = |leader: &PeerName| {
-                    // The node has failed `AVOID_TIME` before `until`.
+                    // The node failed at `until - AVOID_TIME`. This tests `failed_at + REDIRECT_IGNORE_TIME > now`.
                     self.avoided_until
                         .get(leader)
                         .is_some_and(|until| *until + REDIRECT_IGNORE_TIME > now + AVOID_TIME)
                 };
+                // A redirect to the address that has just rejected the request does not help.
                 self.preferred = match address {
                     Some(leader) if leader != sent_to && !has_just_failed(leader) => Some(leader.clone()),
                     Some(_) | None => None,

@@ -53,8 +53,9 @@ pub struct PartitionCall {
     /// Time during which the request may be sent again once a node may have carried it out.
     retry_window: Duration,
     deadline: Instant,
-    /// Minimum time left for the next attempt.
+    /// Time that must be left before the deadline for an attempt to begin: zero for the first, then [`RETRY_TIME_MIN`].
     attempt_time_min: Duration,
+    /// Time at which the last attempt began. It has no meaning before the first one.
     attempt_started_at: Instant,
 }
 
@@ -211,12 +212,12 @@ impl PartitionCall {
         if may_retry { None } else { Some(Err(Unanswered::Unknown(self.attempts.describe_failure()))) }
     }
 
-    /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried
-    /// out.
+    /// Returns the final error after an attempt that changed nothing: `unanswered`, or [`Unanswered::Unknown`] if an earlier
+    /// attempt of a write may have been applied.
     fn final_error(&self, unanswered: Unanswered) -> Unanswered {
         let reason = match &unanswered {
             Unanswered::Refused(error) => error.to_string(),
-            // Its own text says that nothing was changed.
+            // The message of `Closed` claims that nothing was changed, which would contradict an unknown outcome.
             Unanswered::Failed(PartitionError::Client(ClientError::Closed)) => {
                 "the client is closed, or its node has shut down".to_owned()
             }

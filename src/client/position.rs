@@ -12,7 +12,8 @@ use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 
 /// Maximum number of leader epochs in a position. The oldest one is forgotten.
 const EPOCHS_MAX: usize = 8;
-/// An offset that no log reaches, and that JSON keeps exactly when a cluster ID is added.
+/// A stored position encodes its cluster ID as the offset `CLUSTER_ID_BASE + ID`. No log reaches that offset, and it is below
+/// 2^53, so that JSON keeps it exactly.
 const CLUSTER_ID_BASE: u64 = 1 << 52;
 
 /// The position of a consumer in a partition.
@@ -31,13 +32,14 @@ pub struct RecordPosition {
     epochs: Vec<(LeaderEpoch, Offset)>,
     /// Leader epoch in which the consumer chose to skip all earlier records. `None` if nothing is known about them.
     begun_in: Option<LeaderEpoch>,
+    /// Cluster in which the position was validated, if that is known.
     cluster: Option<ClusterId>,
 }
 
 /// The stored form of a position. Its fields are frozen, because a format without field names could not read older positions
 /// otherwise.
 ///
-/// The cluster ID is a first epoch that begins beyond every log. Earlier releases ignore it.
+/// The cluster ID is stored as an additional first element of `epochs`, with an offset beyond every log. Earlier releases ignore it.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "RecordPosition")]
 struct StoredPosition {

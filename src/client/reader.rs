@@ -101,8 +101,9 @@ pub enum ReaderStep {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[doc(alias = "Fetcher")]
 pub struct Reader {
-    /// Where reading was to begin, until there are records.
+    /// The requested starting point. `None` for a resumed reader, and once records have been returned.
     start: Option<StartAt>,
+    /// Position after the last records. `None` until an answer has determined the first position.
     position: Option<RecordPosition>,
     validation: Validation,
 }
@@ -110,15 +111,14 @@ pub struct Reader {
 /// Progress of the comparison between the position and the leader's log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Validation {
+    /// The position has not been compared with the current leader's log.
     Unchecked,
-    /// The record before the position is not committed. A read at the position shows whether the leader knows its end.
+    /// The leader did not return the record before the position, so its log may be shorter. If it is, the next read, at the
+    /// position itself, fails as out of range.
     MayBeShorter,
     /// The first record that differs in the log of this leader has an offset from `low` to `high`.
-    Bisecting {
-        epoch: LeaderEpoch,
-        low: u64,
-        high: u64,
-    },
+    Bisecting { epoch: LeaderEpoch, low: u64, high: u64 },
+    /// The position matches the log of the leader of this epoch.
     Checked(LeaderEpoch),
 }
 
@@ -348,7 +348,7 @@ impl Reader {
         if is_probe && !has_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
 
-    /// Handles that the log starts after the record that was asked for.
+    /// Handles an answer that retention has deleted the requested record.
     fn on_deleted(
         &mut self,
         position: &RecordPosition,

@@ -38,6 +38,7 @@ use crate::node::Reply;
 pub struct Numbers {
     session: LogIndex,
     next_number: u64,
+    /// Numbers that were assigned and not released yet.
     in_flight: BTreeSet<u64>,
     /// Highest number that was answered.
     highest_answered: u64,
@@ -47,7 +48,7 @@ pub struct Numbers {
     pending_retry: Option<u64>,
     /// Whether the session has certainly ended.
     is_finished: bool,
-    /// Each command that is answered renews the session.
+    /// Timing of the session's lease. Each command that is answered renews it.
     time: LeaseTime,
 }
 

@@ -36,7 +36,7 @@ pub(crate) type AuthorityHash = [u8; 20];
 pub(crate) struct Enrollment {
     tokens: SortedMap<PublicKey, JoinToken>,
     pub(crate) admissions: SortedMap<NodeId, Admission>,
-    /// Highest node ID that has ever been assigned.
+    /// Highest node ID that has ever been assigned. `None` before the first admission.
     pub(crate) last: Option<NodeId>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Enrollment {
 struct JoinToken {
     /// The CA that the token pins.
     authority: AuthorityHash,
-    /// Cluster time, as a duration since bootstrap.
+    /// Cluster time of the expiry, as a duration since bootstrap. All other times in this file have the same origin.
     expires_at: Duration,
     uses_left: u32,
     admitted: Vec<NodeId>,
@@ -54,7 +54,9 @@ struct JoinToken {
 /// A joining node that has proved possession of a token and of its own private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct JoiningNode {
+    /// Public key of the token that it presents.
     pub(crate) token: PublicKey,
+    /// The node's own public key, which identifies it across retries.
     pub(crate) key: PublicKey,
     pub(crate) address: PeerName,
     /// The member that it replaces after a disk loss.
@@ -65,7 +67,9 @@ pub(crate) struct JoiningNode {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Admission {
     pub(crate) joiner: JoiningNode,
+    /// The CA that the node's token pins.
     pub(crate) authority: AuthorityHash,
+    /// The node's certificate. `None` until a holder of the CA key has signed it.
     pub(crate) certificate: Option<Vec<u8>>,
     expires_at: Duration,
 }
@@ -73,12 +77,8 @@ pub(crate) struct Admission {
 /// A change, as an entry of the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Change {
-    Create {
-        key: PublicKey,
-        authority: AuthorityHash,
-        uses: u32,
-        lifetime: Duration,
-    },
+    /// Creates a token with this public key, which admits `uses` nodes and pins the CA `authority`.
+    Create { key: PublicKey, authority: AuthorityHash, uses: u32, lifetime: Duration },
     /// Revokes the token with this ID.
     Revoke(String),
     /// Uses the token of a joining node once, and opens an admission under this ID.
@@ -87,7 +87,7 @@ pub(crate) enum Change {
     Certify(NodeId, Vec<u8>),
     /// Removes the admission of a node.
     Close(NodeId),
-    /// Records the time, so that no restart prolongs a token.
+    /// Only records the cluster time in the log, so that a restart, which resumes from the logged time, prolongs no token.
     Tick,
     /// Corrects an admission, and keeps it open for another day. Needs feature level 5.
     Amend(NodeId, JoiningNode),
@@ -96,8 +96,11 @@ pub(crate) enum Change {
 /// A request to the leader. The caller repeats it while the answer is [`EnrollmentResponse::Pending`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum EnrollmentRequest {
+    /// Asks to append this change.
     Change(Change),
+    /// Asks to admit a joining node and to assign it an ID.
     Admit(JoiningNode),
+    /// Asks for the status of all tokens.
     Tokens,
     /// Asks any node for the admissions without a certificate.
     Uncertified,
@@ -116,6 +119,7 @@ pub(crate) enum EnrollmentResponse {
     Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
+    /// The token is valid. Contains the member that the joining node would replace, if any.
     Preview(Option<ReplacedMember>),
     /// The leader requires the signature that proves possession of the token. Needs feature level 5.
     NeedsProof,
@@ -125,6 +129,7 @@ pub(crate) enum EnrollmentResponse {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct ReplacedMember {
     pub(crate) node: NodeId,
+    /// Whether it is a voter, as opposed to a learner.
     pub(crate) votes: bool,
     pub(crate) rack: Option<String>,
 }
@@ -235,7 +240,8 @@ pub(crate) fn token_id(key: &PublicKey) -> String {
     key[..TOKEN_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns an ID for messages. A longer text may be a whole token, with its secret.
+/// Returns a token ID in a form that is safe to show. Text that is longer than a hexadecimal ID is hidden, because it may be a
+/// whole token with its secret.
 pub(crate) fn displayable_id(id: &str) -> String {
     if id.len() <= 2 * TOKEN_ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
 }
@@ -269,6 +275,7 @@ impl JoiningNode {
 }
 
 impl Admission {
+    /// Returns whether less than half of the admission's lifetime is left.
     pub(crate) fn expires_soon(&self, now: Duration) -> bool {
         self.expires_at < now.saturating_add(RETENTION_TIME / 2)
     }
@@ -347,7 +354,7 @@ impl Enrollment {
                 }
             }
             Change::Admit(node, joiner) => {
-                let token = self.tokens.get_mut(&joiner.token).expect("`is_needed` has found the token");
+                let token = self.tokens.get_mut(&joiner.token).expect("the token was checked above");
                 token.uses_left -= 1;
                 token.admitted.push(node);
                 let authority = token.authority;
@@ -385,6 +392,7 @@ impl Enrollment {
     /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
     /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        // Following only lower IDs ensures that the chain ends.
         let predecessor_of = |node: &NodeId| {
             self.admissions.get(node)?.joiner.replaces.filter(|former_member| former_member < node)
         };

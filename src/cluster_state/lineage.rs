@@ -48,6 +48,7 @@ pub struct Lineage {
 pub(crate) struct Generation {
     /// Wall-clock time of the recovery or restore, in seconds since 1970. It is 0 in the generation of the bootstrap.
     seconds: u64,
+    /// Random number that distinguishes generations of the same second.
     nonce: u32,
 }
 
@@ -87,7 +88,8 @@ pub(crate) struct ForcedRecovery {
     pub(crate) last_assigned: Option<NodeId>,
 }
 
-/// Later generations of this cluster, each with the members that have run beside it, and whose places it cannot take.
+/// The record of split brains: later generations of this cluster, each with the members of this generation that have run at the
+/// same time as it, and whose places it therefore cannot take.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 
@@ -95,9 +97,9 @@ pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Succession {
     pub(crate) origin: Origin,
-    /// The ID of an independent cluster.
+    /// The new ID, if the operator asked for an independent cluster. `None` keeps the ID.
     pub(crate) new_id: Option<ClusterId>,
-    /// The generation that has stopped the survivor.
+    /// A generation that the new one must exceed: the one that superseded the survivor, if any did.
     pub(crate) after: Generation,
     /// The members at the end of the survivor's log.
     pub(crate) members: Vec<NodeId>,
@@ -169,7 +171,7 @@ impl FromStr for Lineage {
 }
 
 impl Generation {
-    /// Returns the wall-clock time to which its index and its term have leapt.
+    /// Returns the wall-clock time of the recovery, in seconds since 1970. The recovery derives its new index and term from it.
     pub(crate) fn seconds(self) -> u64 {
         self.seconds
     }
@@ -195,7 +197,9 @@ impl Coexistence {
 }
 
 impl GenerationInfo {
-    /// Returns the generation that a cluster gets with the entry at `index`. Only the index tells of an earlier loss.
+    /// Returns the first recorded generation of a cluster, which the entry at `index` begins.
+    ///
+    /// An earlier recovery has left no record, but it shows in an index that has leapt.
     pub(super) fn starting_at(index: LogIndex) -> GenerationInfo {
         let seconds = seconds_of_leap(index);
         GenerationInfo {
@@ -214,7 +218,7 @@ impl GenerationInfo {
 }
 
 impl ForcedRecovery {
-    /// Records the members that are lost. Those of an earlier loss may still run, too.
+    /// Records a recovery. It inherits the former members of an earlier recovery, because they may still be running, too.
     pub(super) fn new(
         earlier_recovery: Option<ForcedRecovery>,
         survivor: NodeId,
@@ -244,7 +248,7 @@ impl ForcedRecovery {
 }
 
 impl Succession {
-    /// Combines this with a command that has followed it before the node started.
+    /// Merges these options with those of a later `recover` or `restore` that ran before the node started.
     pub(crate) fn followed_by(self, next: Succession) -> Succession {
         Succession {
             origin: self.origin.max(next.origin),
@@ -265,7 +269,8 @@ pub(crate) fn last_id_before(index: LogIndex) -> Option<NodeId> {
     NodeId::new(seconds_of_leap(index)? * NODES_PER_SECOND)
 }
 
-/// Returns the wall-clock time to which a log has leapt, if it has.
+/// Returns the time of the last recovery in seconds since 1970, as estimated from an index of the log. A recovery makes the index
+/// leap to at least its time multiplied by [`INDEXES_PER_SECOND`]. `None` if the index is too low to follow a recovery.
 fn seconds_of_leap(index: LogIndex) -> Option<u64> {
     let seconds = index.value() / INDEXES_PER_SECOND;
     (seconds >= LEAP_SECONDS_MIN).then_some(seconds)

@@ -185,7 +185,7 @@ pub enum Output {
     Refused(Refusal),
 }
 
-/// What a node without peers knows about its own address.
+/// Progress of a node without peers in verifying that its advertised address leads to itself.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum AddressProof {
     /// The node does not have to prove it.
@@ -208,35 +208,42 @@ struct PeerReport {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Formation {
     id: NodeId,
+    /// Address that this node advertises.
     address: PeerName,
+    /// Addresses of the peers that the configuration lists.
     peers: BTreeSet<PeerName>,
     /// Current state, which is durable.
     state: FormationState,
     /// Next state, which is being written to disk.
     pending_state: Option<FormationState>,
+    /// ID of the node at each listed address, as far as it is known from its certificate.
     identified_peers: SortedMap<PeerName, NodeId>,
     /// Last report of each identified peer.
     reports: SortedMap<NodeId, PeerReport>,
-    /// Member of a cluster that is not a listed peer, and the initial voters of its cluster. It contacted this node, so
-    /// it knows it from before.
+    /// A cluster member that has contacted this node without being a listed peer, and the initial voters of its cluster. It
+    /// must know this node from before. `None` if there was no such contact.
     claimed_by: Option<(NodeId, VoterSet)>,
-    /// Member that treats this node as a member, but has not named its cluster.
+    /// The last node that sent this fresh node a message for cluster members. Such a message does not name the cluster.
     addressed_by: Option<NodeId>,
     own_address: AddressProof,
     /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
     /// Time that the node waits for DNS caches to expire, after it had failed to reach itself at its address.
     dns_cache_time: Duration,
+    /// Time that a fresh node waits to be contacted by an existing cluster.
     listening_time: Duration,
     /// End of the wait for members of an earlier cluster.
     listening_deadline: Instant,
     /// Number of process pauses that may still postpone `listening_deadline`.
     pauses_left: u8,
+    /// Last reported reason why the node cannot bootstrap or join. `None` if nothing prevents it.
     refusal: Option<Refusal>,
     now: Instant,
     next_greeting_at: Instant,
+    /// Current backoff between greetings, before jitter.
     greeting_interval: Duration,
     jitter_rng: Stream,
+    /// Source of the token that identifies this node's disk when it joins a cluster.
     token_rng: Stream,
     outputs: VecDeque<Output>,
 }
@@ -347,7 +354,8 @@ impl Formation {
         }
     }
 
-    /// Lets pauses restart the wait. It is not the default, because a caller may skip the wait with one jump in time.
+    /// Lets pauses of the process restart the wait for an existing cluster. This is not the default, because a caller that skips
+    /// the wait with one jump in time would look paused.
     pub(crate) fn detect_pauses(&mut self) {
         self.pauses_left = PAUSES_MAX;
     }
@@ -457,15 +465,15 @@ impl Formation {
         if self.is_past_bootstrap() {
             return Ok(None);
         }
-        // A flaw in the list of peers prevents a bootstrap, but not a join: the name of a lost member may lead to its successor.
-        let initial_voters = self.initial_voters();
-        match (&self.state, initial_voters) {
-            (FormationState::Damaged, _) => {
-                let cluster = self.find_existing_cluster().map(|(_, cluster)| cluster);
-                let cluster = cluster.ok_or(Refusal::Damaged)?;
+        // An error in the list of peers prevents a bootstrap but not a join, so each arm decides whether to return it. For
+        // example, the address of a lost member may now belong to the node that replaces it.
+        let configured_voters = self.initial_voters();
+        match &self.state {
+            FormationState::Damaged => {
+                let (_, cluster) = self.find_existing_cluster().ok_or(Refusal::Damaged)?;
                 Ok(Some(FormationState::Joining { cluster, token: self.random_token(), repairs: true }))
             }
-            (FormationState::Fresh, initial_voters) => {
+            FormationState::Fresh => {
                 if let Some((peer, cluster)) = self.find_existing_cluster() {
                     // The cluster has formed, so each of its initial voters once had a durable pledge. This node has
                     // none.
@@ -478,7 +486,7 @@ impl Formation {
                         repairs: false,
                     }));
                 }
-                let Some(initial_voters) = initial_voters? else { return Ok(None) };
+                let Some(initial_voters) = configured_voters? else { return Ok(None) };
                 if !self.may_pledge {
                     return Ok(None);
                 }
@@ -498,23 +506,22 @@ impl Formation {
                 }
                 Ok(do_all_agree.then_some(FormationState::Pledged(initial_voters)))
             }
-            (FormationState::Pledged(_), Err(refusal)) => Err(refusal),
-            (FormationState::Pledged(pledged), Ok(Some(configured_voters)))
-                if *pledged != configured_voters =>
-            {
-                Err(Refusal::PledgedToOthers { pledged: pledged.clone(), found: configured_voters })
-            }
-            (FormationState::Pledged(pledged), _) => {
+            FormationState::Pledged(pledged) => {
+                if let Some(configured_voters) = configured_voters?
+                    && *pledged != configured_voters
+                {
+                    return Err(Refusal::PledgedToOthers {
+                        pledged: pledged.clone(),
+                        found: configured_voters,
+                    });
+                }
                 let may_form = self.all_pledged_same_voters(pledged)?;
                 Ok(may_form.then(|| FormationState::Formed(pledged.clone())))
             }
-            (
-                FormationState::Formed(_)
-                | FormationState::Joined { .. }
-                | FormationState::Joining { .. }
-                | FormationState::Removed,
-                _,
-            ) => Ok(None),
+            FormationState::Formed(_)
+            | FormationState::Joined { .. }
+            | FormationState::Joining { .. }
+            | FormationState::Removed => Ok(None),
         }
     }
 
@@ -637,7 +644,8 @@ impl Formation {
         if !self.may_pledge {
             return None;
         }
-        self.initial_voters().ok()?
+        // An invalid list of peers is reported as unknown. `next_state` raises the error.
+        self.initial_voters().ok().flatten()
     }
 
     /// Returns the message that tells a peer this node's state, and asks for the peer's.
@@ -722,6 +730,7 @@ impl Machine for Formation {
                 }
             }
             Input::Refused(refusal) => {
+                // `OtherDisk` must not replace `DiskWiped`, which tells the operator more about the same problem.
                 let is_less_specific = matches!(refusal, Refusal::OtherDisk { .. })
                     && matches!(self.refusal, Some(Refusal::DiskWiped { .. }));
                 if matches!(self.state, FormationState::Joining { .. }) && !is_less_specific {

@@ -23,7 +23,10 @@ pub(super) enum Announcement {
     #[default]
     NotLeading,
     /// Some entries are not committed yet.
-    Replicating { was_idle: bool },
+    Replicating {
+        /// Whether the leader was idle before these entries.
+        was_idle: bool,
+    },
     /// The whole log is committed.
     Committed {
         committed_at: Instant,
@@ -45,6 +48,15 @@ impl Announcement {
     pub(super) fn has_informed_no_follower(&self) -> bool {
         let Announcement::Committed { informed_followers: Some(followers), .. } = self else { return true };
         followers.is_empty()
+    }
+
+    /// Makes the announcement of a completely committed log due, without waiting for [`IDLE_TIME`].
+    pub(super) fn make_due(&mut self) {
+        if let Announcement::Committed { informed_followers, .. } = self
+            && informed_followers.is_none()
+        {
+            *informed_followers = Some(BTreeSet::new());
+        }
     }
 
     /// Moves to the state that the log and the time call for.

@@ -50,7 +50,7 @@ impl Raft {
         self.membership().members().filter_map(progress).collect()
     }
 
-    /// Returns the next entry that each member needs. Empty unless this node leads.
+    /// Returns the index of the next entry that each member needs. Empty unless this node leads.
     ///
     /// A member that is receiving a snapshot needs the entries after it.
     pub(crate) fn next_entries(&self) -> Vec<(NodeId, LogIndex)> {
@@ -69,7 +69,7 @@ impl Raft {
         self.membership().members().filter_map(next).collect()
     }
 
-    /// Checks that no change is under way, and that this node knows all earlier ones.
+    /// Returns whether a change may begin: none is pending, and an entry of the current term is committed.
     pub(crate) fn may_change(&self) -> bool {
         !self.raw.raft.has_pending_conf() && self.raw.raft.commit_to_current_term()
     }
@@ -103,6 +103,7 @@ impl Raft {
         self.outputs.push_back(output);
     }
 
+    /// Appends a validated change, and returns its position. `None` if raft-rs drops the proposal.
     fn append_change(&mut self, change: &Change) -> Option<Position> {
         let index = LogIndex::new(self.raw.raft.raft_log.last_index()).next();
         let term = Term::new(self.raw.raft.term);

@@ -109,8 +109,9 @@ pub(super) struct ElectionClock {
     timeout_chosen_for: SoftState,
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
+    /// The last write of the term or the vote, which delays campaigns.
     vote_sync: VoteSync,
-    /// Time of the tick before the last leadership transfer.
+    /// Time at which the last leadership transfer began, rounded down to a tick.
     transfer_started_at: Instant,
     pub(super) heartbeat_round: HeartbeatRound,
 }
@@ -158,7 +159,7 @@ impl ElectionClock {
         self.vote_sync.started_at.get_or_insert(now);
     }
 
-    /// Records that the term and the vote are durable. The random timeout spreads the waits of the nodes.
+    /// Records that the term and the vote are durable, and begins the grace period in which this node does not campaign.
     pub(super) fn on_vote_durable(&mut self, now: Instant) {
         let Some(started_at) = self.vote_sync.started_at.take() else { return };
         let sync_ticks = duration_to_ticks(now.saturating_since(started_at))
@@ -189,6 +190,7 @@ impl ElectionClock {
         let successor = raw.raft.lead_transferee?;
         let progress = raw.raft.prs().get(successor)?;
         let is_caught_up = progress.matched == raw.raft.raft_log.last_index();
+        // See "Leadership transfers" in the module documentation.
         let transfer_ticks_max = if progress.recent_active {
             self.timeout_range.start * 2
         } else {
@@ -271,7 +273,8 @@ impl ElectionClock {
 
     /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
     ///
-    /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
+    /// A paused leader sends no heartbeats, so it gets no responses. The pause must therefore not count towards its quorum
+    /// check (Raft thesis §6.2).
     fn discount_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
         let due_ticks = self.due_ticks(now);
         let heartbeat_ticks =
@@ -288,7 +291,8 @@ impl ElectionClock {
             .map(|count| self.ticked_until + ticks_to_duration(count))
     }
 
-    /// Returns the time of the last periodic heartbeat of this leader, plus the time by which the next one was postponed.
+    /// Returns the time of this leader's last periodic heartbeat, according to the counter of raft-rs. That counter stands still
+    /// while the next heartbeat is postponed, so the result then moves forward.
     pub(super) fn last_heartbeat_at(&self, raw: &RawNode<Log>) -> Instant {
         let elapsed_ticks = to_u64(raw.raft.heartbeat_elapsed());
         self.ticked_until - ticks_to_duration(elapsed_ticks)
@@ -325,7 +329,7 @@ impl ElectionClock {
         self.override_timeout(raw);
     }
 
-    /// Drops all `due_ticks` ticks except those of the longest timeout, and returns how many are left.
+    /// Limits `due_ticks` to the longest election timeout by skipping the excess, and returns the number left to deliver.
     fn drop_excess_ticks(&mut self, due_ticks: u64) -> u64 {
         let dropped_ticks = due_ticks.saturating_sub(self.timeout_range.end);
         self.ticked_until = self.ticked_until + ticks_to_duration(dropped_ticks);

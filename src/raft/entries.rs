@@ -22,7 +22,7 @@ use crate::base::primitives::to_u64;
 const CHUNK_ENTRIES: usize = 256;
 /// Number of chunks that are freed at a time.
 const FREED_CHUNKS_PER_STEP: usize = 16;
-/// Number of bytes after which no more are freed at a time.
+/// Number of freed bytes after which a step frees no more entries.
 const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 /// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
 const REUSE_STEPS: u32 = 256;
@@ -48,6 +48,7 @@ pub(super) struct Entries {
 #[derive(Clone, Debug, Default)]
 struct Chunk {
     entries: Vec<eraftpb::Entry>,
+    /// Memory that the entries take, in bytes.
     bytes: u64,
 }
 
@@ -121,7 +122,7 @@ impl Entries {
             let position = start - 1 + self.removed_prefix_len;
             let Some(chunk) = self.chunks.get(position / CHUNK_ENTRIES) else { break };
             let Some(entry) = chunk.entries.get(position % CHUNK_ENTRIES) else { break };
-            // A million entries would take too long one by one.
+            // Count a whole chunk at once where possible, because a million entries would take too long one by one.
             let is_last_of_chunk = position % CHUNK_ENTRIES + 1 == chunk.entries.len();
             let does_chunk_fit = chunk.entries.len() <= start - start_min && chunk.bytes <= remaining_bytes;
             let (counted_entries, counted_bytes) = if is_last_of_chunk && does_chunk_fit {
@@ -136,7 +137,8 @@ impl Entries {
             remaining_bytes -= counted_bytes;
         }
         let fitting_count = end - start;
-        // A copy of this list may have other chunks, and must count as much work.
+        // The simulated effort must not depend on chunk boundaries, which can differ in a restored copy. So it assumes the
+        // worst case: two partial chunks that are counted entry by entry, and one unit for each whole chunk.
         effort::spend(to_u64(fitting_count.min(2 * CHUNK_ENTRIES) + fitting_count / CHUNK_ENTRIES));
         fitting_count
     }
@@ -160,8 +162,9 @@ impl Entries {
         } else {
             0
         };
+        // A chunk that an image still shares cannot be reused.
         let reused_chunk = self.garbage.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
-        let mut entries = reused_chunk.unwrap_or_default().entries;
+        let mut entries = reused_chunk.map_or_else(Vec::new, |chunk| chunk.entries);
         entries.clear();
         entries.reserve_exact(CHUNK_ENTRIES);
         self.chunks.push_back(Arc::new(Chunk { entries, bytes: 0 }));
@@ -216,11 +219,9 @@ impl Entries {
         }
         if let Some(last_chunk) = self.chunks.back_mut() {
             let last_chunk = Arc::make_mut(last_chunk);
-            let removed_bytes: u64 = last_chunk
-                .entries
-                .drain((end - 1) % CHUNK_ENTRIES + 1..)
-                .map(|entry| size_of_entry(&entry))
-                .sum();
+            let kept_in_last_chunk = (end - 1) % CHUNK_ENTRIES + 1;
+            let removed_bytes: u64 =
+                last_chunk.entries.drain(kept_in_last_chunk..).map(|entry| size_of_entry(&entry)).sum();
             last_chunk.bytes -= removed_bytes;
             self.bytes -= removed_bytes;
         }

@@ -51,6 +51,7 @@ use crate::raft::Refusal;
 const UNCOMMITTED_BYTES_MAX: usize = 1 << 32;
 
 /// A checkpoint of the in-memory state of a [`Raft`] whose outputs have been drained.
+// The fields that `Raft` also has are documented there.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Image {
     id: NodeId,
@@ -76,10 +77,11 @@ pub struct Image {
     promise: Promise,
     pending_snapshot_record: Option<PendingSnapshotRecord>,
     unapplied_changes: VecDeque<(Position, Change)>,
-    /// Index up to which the caller may read entries, if it reads them itself.
+    /// Index up to which the caller may read committed entries. `None` if it gets them as outputs instead.
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
     answered_heartbeat_at: SortedMap<NodeId, Instant>,
+    /// The `append_barriers` of the machine.
     fences: SortedMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
@@ -96,8 +98,9 @@ struct PendingRead {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Counters {
     election_elapsed: usize,
-    /// This counter and the next one have a meaning only on a leader.
+    /// 0 unless the node leads.
     heartbeat_elapsed: usize,
+    /// 0 unless the node leads.
     uncommitted_size: usize,
     /// `INVALID_ID` unless leadership is being transferred.
     lead_transferee: u64,
@@ -147,7 +150,7 @@ impl Raft {
             persisted: raft.raft_log.persisted,
         };
         let progress = raft.prs().iter().map(|(id, progress)| (to_node_id(id), ProgressImage::of(progress)));
-        let pending = raft.read_only.read_index_queue.iter().map(|context| {
+        let pending_reads = raft.read_only.read_index_queue.iter().map(|context| {
             let pending = &raft.read_only.pending_read_index[context];
             PendingRead {
                 context: context.clone(),
@@ -164,7 +167,7 @@ impl Raft {
             counters,
             progress: progress.collect(),
             votes: raft.prs().votes().iter().map(|(id, granted)| (to_node_id(id), *granted)).collect(),
-            pending_reads: pending.collect(),
+            pending_reads: pending_reads.collect(),
             clock: self.clock.image(),
             now: self.now,
             term_and_vote: self.term_and_vote,
@@ -263,8 +266,8 @@ impl Image {
         raw.raft.state = self.soft_state.role.to_raft();
     }
 
-    /// Makes raft-rs return a `Ready` for each one that is not durable. A first `Ready`, with old changes, is
-    /// discarded.
+    /// Makes raft-rs issue one `Ready` for each outstanding `Ready` of the image. An additional first `Ready`, whose content
+    /// the original machine has already handled, is discarded.
     fn recreate_readies(&self, raw: &mut RawNode<Log>, next_index: u64) {
         // The original machine has already returned the committed entries, in any number of parts.
         raw.raft.set_max_committed_size_per_ready(u64::MAX);
@@ -288,10 +291,12 @@ impl Image {
     fn set_counters(&self, raw: &mut RawNode<Log>) {
         let Counters { election_elapsed, heartbeat_elapsed, uncommitted_size, .. } = self.counters;
         if self.soft_state.role == Role::Leader {
+            // Only ticks advance the heartbeat counter. They must not trigger the quorum check.
             for _ in 0..heartbeat_elapsed.min(raw.raft.heartbeat_timeout()) {
                 raw.raft.election_elapsed = 0;
                 raw.tick();
             }
+            // raft-rs has no setter for the uncommitted size, so it counts a dummy entry of that length.
             let data = vec![0; uncommitted_size.min(UNCOMMITTED_BYTES_MAX)].into();
             raw.raft.maybe_increase_uncommitted_size(&[eraftpb::Entry { data, ..eraftpb::Entry::default() }]);
         }
@@ -366,7 +371,7 @@ impl ProgressImage {
 
 /// Returns the last index of each append in flight.
 ///
-/// These are the indexes at which freeing a copy of the window up to there makes it smaller.
+/// raft-rs does not expose them. So this frees a copy of its window index by index, and notes where the window shrinks.
 fn in_flight(progress: &raft::Progress) -> Vec<u64> {
     let mut window = progress.ins.clone();
     let mut last_indexes = Vec::with_capacity(window.count());

@@ -28,7 +28,7 @@ use crate::base::primitives::{to_u64, to_usize};
 pub(super) const INDEX_MAX: u64 = 1 << 60;
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
 const ENTRIES_PER_STEP: usize = 4096;
-/// Maximum size of these entries, in bytes.
+/// Maximum number of bytes that appends read in one step.
 const BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
 /// Number of entries that each follower still gets after the limit of a step is reached.
 const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
@@ -70,12 +70,15 @@ impl PartialEq for ReadUsage {
 /// after the snapshot.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct Log {
+    /// Position of the entry before the first one in memory.
     start: Position,
+    /// Position of the last entry that the latest snapshot contains.
     snapshot_at: Position,
     /// Members as of the last applied entry.
     membership: Membership,
     /// Members as of the snapshot, which a follower that receives the snapshot starts with.
     snapshot_membership: Membership,
+    /// Hard state with which raft-rs starts. It is not updated afterwards.
     hard_state: HardState,
     entries: Entries,
     #[serde(skip)]
@@ -166,9 +169,8 @@ impl Log {
 
     /// Returns how many of the last `count` entries up to `end` fit into `bytes_max`.
     pub(super) fn count_fitting(&self, end: LogIndex, count: u64, bytes_max: u64) -> u64 {
-        let end = self.offset_of(end.value() + 1).unwrap_or_default();
-        let count = to_usize(count);
-        to_u64(self.entries.count_fitting(end, count, bytes_max))
+        let end_offset = self.count_up_to(end.value());
+        to_u64(self.entries.count_fitting(end_offset, to_usize(count), bytes_max))
     }
 
     /// Replaces the whole log by a snapshot.
@@ -191,8 +193,8 @@ impl Log {
 
     /// Appends entries, and replaces those from the index of the first one on.
     ///
-    /// raft-rs adds its own format to a change that is proposed on this node, and [`Entry`] drops it. Otherwise it
-    /// would count towards the size of an append, but not after a restart.
+    /// When this node proposes a membership change, raft-rs also stores its own encoding in the entry. The conversion through
+    /// [`Entry`] drops that encoding, so that the entry has the same size before and after a restart.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept_count = self.offset_of(first.at.index.value()).expect("raft-rs never rewrites a snapshot");
@@ -265,7 +267,7 @@ impl Log {
         commit: LogIndex,
     ) -> Log {
         let mut log = self.clone();
-        log.entries.truncate(self.offset_of(last_index + 1).unwrap_or_default());
+        log.entries.truncate(self.count_up_to(last_index));
         log.hard_state = HardState { term, vote, commit };
         log
     }
@@ -292,7 +294,12 @@ impl Log {
         self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
     }
 
-    /// Returns the position of an index in `entries`, or `None` if it is before the first entry.
+    /// Returns the number of indexes from the first one in memory up to and including `index`.
+    fn count_up_to(&self, index: u64) -> usize {
+        self.offset_of(index + 1).unwrap_or(0)
+    }
+
+    /// Returns the offset of an index in `entries`, or `None` if it is before the first entry.
     fn offset_of(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.first_entry_index())?).ok()
     }
@@ -321,7 +328,7 @@ impl Storage for Log {
         if end > self.entries.len() {
             return Err(StorageError::Unavailable.into());
         }
-        // raft-rs may delay only appends.
+        // raft-rs accepts "temporarily unavailable" only when it reads entries for an append.
         let is_append = context.can_async();
         let is_exhausted = is_append && self.read_usage.is_exhausted();
         let continues_last_append = low == self.read_usage.next_index.get();

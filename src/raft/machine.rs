@@ -56,8 +56,10 @@ pub(super) const SUCCESSOR_BACKLOG_MAX: u64 = 100_000;
 pub struct Raft {
     pub(super) raw: RawNode<Log>,
     pub(super) clock: ElectionClock,
+    /// Time of the last input or timeout.
     pub(super) now: Instant,
     pub(super) outputs: VecDeque<Output>,
+    /// Role, term and leader, as last reported to the caller.
     pub(super) soft_state: SoftState,
     /// Term and vote in the last `Ready`.
     pub(super) term_and_vote: TermAndVote,
@@ -65,31 +67,37 @@ pub struct Raft {
     pub(super) pending_vote_write: Option<ReadyNumber>,
     /// Last `Ready` that appended entries, until it is durable.
     pub(super) pending_append_write: Option<ReadyNumber>,
+    /// `Ready`s that raft-rs has returned, and that are not known to be durable.
     pub(super) outstanding: OutstandingReadies,
+    /// Read index rounds, with which a leader confirms linearizable reads.
     pub(super) reads: ReadRounds,
+    /// This voter's promise not to elect another leader for a while, on which the leader's lease relies.
     pub(super) promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
     pub(super) installing_snapshot: Option<Snapshot>,
+    /// Write that makes the installation of a snapshot durable. `None` if none is in flight.
     pub(super) pending_snapshot_record: Option<PendingSnapshotRecord>,
     /// Committed changes of the membership that the state machine has not reached yet.
     pub(super) unapplied_changes: VecDeque<(Position, Change)>,
-    /// Whether committed entries are left after this step. The next step is then due at once.
+    /// Whether this step has reached its limit of work and left committed entries to the next one, which is due at once.
     pub(super) has_yielded: bool,
-    /// Work that this step has done for committed entries.
+    /// Work that this step has done for committed entries: 1 for each entry, plus the work that the caller has reported.
     pub(super) apply_work_in_step: usize,
     /// Committed entries that raft-rs has returned, and that are still to be output. They share their content with the
     /// log.
     pub(super) committed_queue: VecDeque<Entry>,
-    /// Index of the last committed entry that raft-rs has returned.
+    /// Index of the last committed entry that raft-rs has returned in a `Ready`.
     pub(super) last_ready_commit_index: u64,
     /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
     pub(super) caller_reads_entries: bool,
     /// Number of rejected messages, by reason.
     pub(super) refusals: BTreeMap<Refusal, u64>,
-    /// Last periodic heartbeat after which each follower has responded to this leader.
+    /// For each follower, the time at which this leader sent its last periodic heartbeat before that follower's latest response.
     pub(super) answered_heartbeat_at: SortedMap<NodeId, Instant>,
-    /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
+    /// For each follower, the index of an unanswered [barrier](super::resend): an empty append that was sent after appends
+    /// that the follower will reject. Rejections below that index are outdated.
     pub(super) append_barriers: SortedMap<NodeId, LogIndex>,
+    /// Progress of telling the followers the commit index when no append carries it.
     pub(super) announcement: Announcement,
 }
 
@@ -170,11 +178,14 @@ impl Raft {
     #[must_use]
     pub fn indexes(&self) -> Indexes {
         let log = &self.raw.raft.raft_log;
+        let persisted = match self.pending_snapshot_record {
+            // raft-rs already counts the installed snapshot as persisted, although its record is still being written.
+            Some(pending) => pending.persisted_before,
+            None => LogIndex::new(log.persisted),
+        };
         Indexes {
             last: LogIndex::new(log.last_index()),
-            persisted: self
-                .pending_snapshot_record
-                .map_or(LogIndex::new(log.persisted), |pending| pending.persisted_before),
+            persisted,
             commit: LogIndex::new(log.committed),
             applied: LogIndex::new(log.applied),
         }
@@ -208,7 +219,7 @@ impl Raft {
         CommittedEntries::after(self.raw.store(), index, self.indexes().commit)
     }
 
-    /// Returns the last command in the log, committed or not. `None` if only other entries were appended for a while.
+    /// Returns the last command in the log, committed or not. `None` if none of the last few entries has a command.
     pub(crate) fn last_command(&self) -> Option<Bytes> {
         self.raw.store().last_command()
     }
@@ -259,21 +270,15 @@ impl Raft {
         };
         if let Err(refusal) = guard::admit(&recipient, from, &message) {
             self.count_refusal(from, refusal);
-            let may_be_unknown_leader = matches!(message.body, Body::Heartbeat { .. })
-                && !self.membership().removed().contains(&from);
-            if refusal == Refusal::TermTooFarAhead
-                && (self.membership().contains(from) || may_be_unknown_leader)
-            {
-                // Each such message from a member raises the term of this node. So a member that is far ahead
-                // is not cut off for ever, even if it is a leader whose admission this node has missed.
-                let raised_term = self.raw.raft.term.saturating_add(guard::TERM_JUMP_MAX);
-                self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
+            if refusal == Refusal::TermTooFarAhead {
+                self.raise_term_toward(from, &message);
             }
             return;
         }
         let Indexes { commit, applied, .. } = self.indexes();
         let unapplied_count = commit.value().saturating_sub(applied.value());
         if message.body == Body::TimeoutNow && unapplied_count > SUCCESSOR_BACKLOG_MAX {
+            // This node is too far behind to take over. The leader's transfer times out.
             return;
         }
         self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
@@ -281,10 +286,23 @@ impl Raft {
         self.step_peer_message(from, message);
     }
 
-    /// Adopts the commit index of a follower that knows more than this new leader, which has every committed entry (Raft §5.4).
+    /// Raises this node's term by the largest allowed jump, after a message whose term was too far ahead.
     ///
-    /// Differs from Raft, whose leader learns that index only by committing an entry of its own. A follower that first needs
-    /// the leader's state at that index could never acknowledge that entry.
+    /// So a member that is far ahead is not cut off for ever, even if it is a leader whose admission this node has missed.
+    fn raise_term_toward(&mut self, from: NodeId, message: &Message) {
+        let may_be_unknown_leader =
+            matches!(message.body, Body::Heartbeat { .. }) && !self.membership().removed().contains(&from);
+        if self.membership().contains(from) || may_be_unknown_leader {
+            let raised_term = self.raw.raft.term.saturating_add(guard::TERM_JUMP_MAX);
+            self.raw.raft.become_follower(raised_term, raft::INVALID_ID);
+        }
+    }
+
+    /// Raises a new leader's commit index to that of a follower. This is safe because the leader has every committed entry
+    /// (Raft §5.4).
+    ///
+    /// Differs from Raft, where a new leader advances its commit index only by committing an entry of its own term. That could
+    /// deadlock: a follower may need a snapshot at its own commit index before it can acknowledge the leader's entry.
     fn adopt_follower_commit(&mut self, message: &Message) {
         let raft = &mut self.raw.raft;
         let is_from_own_follower = raft.state == StateRole::Leader && message.term.value() == raft.term;
@@ -345,7 +363,7 @@ impl Raft {
         }
     }
 
-    /// Works like [`Input::Note`] for one or more equal entries.
+    /// Handles the equivalent of `count` [`Input::Note`]s with the same command, in one step.
     pub(crate) fn append_notes(&mut self, now: Instant, command: Bytes, count: usize) {
         self.begin_input(now);
         self.propose_internal(command, count);
@@ -399,11 +417,10 @@ impl Raft {
         self.outputs.pop_front()
     }
 
-    /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
+    /// Sends the commit index to the followers without the usual delay, because a read at a follower waits for it.
     pub(crate) fn announce_commit_now(&mut self) {
-        if let Announcement::Committed { informed_followers, .. } = &mut self.announcement {
-            // A set of informed followers, even an empty one, makes the announcement due.
-            informed_followers.get_or_insert_default();
+        if matches!(self.announcement, Announcement::Committed { .. }) {
+            self.announcement.make_due();
             self.send_commit_announcement();
         }
     }
@@ -425,11 +442,12 @@ impl Raft {
         self.announcement.update(self.now, &self.raw.raft);
     }
 
-    /// Sends the announcements that are due. Returns whether there were any.
+    /// Sends the commit index to the followers, if that is due. Returns whether it has sent a message.
     fn send_commit_announcement(&mut self) -> bool {
         let is_first_announcement = self.announcement.has_informed_no_follower();
         let has_sent = self.announcement.send(&mut self.raw.raft);
         if has_sent && is_first_announcement {
+            // The announcement consists of heartbeats, so it begins a new round of them.
             self.clock.heartbeat_round = HeartbeatRound::default();
         }
         has_sent
@@ -447,7 +465,8 @@ impl Raft {
         self.clock.shorten_timeout(&mut self.raw, delay);
     }
 
-    /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
+    /// Makes a new promise not to vote, because the node's previous process may have made one that still holds. Must be called
+    /// when a member has restarted.
     pub(crate) fn keep_earlier_promises(&mut self) {
         self.promise.renew(self.now);
     }
@@ -509,7 +528,8 @@ impl Machine for Raft {
         if self.has_yielded {
             return Some(self.now);
         }
-        self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()
+        let deadlines = [self.clock.deadline(&self.raw), self.announcement.deadline()];
+        deadlines.into_iter().flatten().min()
     }
 }
 

@@ -167,7 +167,8 @@ impl Raft {
         self.raw.store().read(index.next(), self.applicable(), entries_max, bytes_max)
     }
 
-    /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
+    /// Returns whether the caller has too many committed entries to apply for this node to campaign. raft-rs would read all of
+    /// them in one step before the campaign.
     pub(super) fn is_far_behind(&self) -> bool {
         let unapplied_count = self.last_ready_commit_index.saturating_sub(self.raw.raft.raft_log.applied);
         self.caller_reads_entries
@@ -192,14 +193,15 @@ impl Raft {
 
     /// Returns whether anything but committed entries is ready.
     ///
-    /// Such outputs of a leader must not wait until they add up to a long step and a long write.
+    /// Writes and messages must not wait for a backlog of committed entries. They would pile up into one long step and one
+    /// large write.
     pub(super) fn has_urgent_output(&self) -> bool {
         let raft = &self.raw.raft;
-        let has_no_writes =
-            raft.raft_log.unstable_entries().is_empty() && raft.raft_log.unstable_snapshot().is_none();
-        let is_vote_unchanged =
-            self.term_and_vote == TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) };
-        !has_no_writes || !is_vote_unchanged || !raft.msgs.is_empty() || !raft.read_states.is_empty()
+        let has_writes =
+            !raft.raft_log.unstable_entries().is_empty() || raft.raft_log.unstable_snapshot().is_some();
+        let has_term_or_vote_changed =
+            self.term_and_vote != TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) };
+        has_writes || has_term_or_vote_changed || !raft.msgs.is_empty() || !raft.read_states.is_empty()
     }
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
@@ -230,6 +232,7 @@ impl Raft {
         }
     }
 
+    /// Outputs messages that may be sent once the `Ready` in `after` is durable, or at once if it is `None`.
     fn send_all(&mut self, mut messages: Vec<eraftpb::Message>, after: Option<ReadyNumber>) {
         messages.sort_by_key(|message| message.to);
         for message in messages {

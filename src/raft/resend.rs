@@ -21,8 +21,8 @@
 //! # Outdated rejections
 //!
 //! A follower that misses one append rejects all that follow it, and each rejection would make the leader send everything
-//! again. So the first rejection puts a *fence*, an empty append, behind the appends in flight. Until the follower has answered
-//! the fence, its rejections concern those appends, and do not interrupt the ones that replace them.
+//! again. So at the first rejection the leader sends a *barrier*, an empty append, after the appends in flight. Until the follower has answered
+//! the barrier, its rejections concern those appends, and do not interrupt the ones that replace them.
 
 use core::mem;
 
@@ -37,7 +37,7 @@ impl Raft {
     /// Passes a message to raft-rs that the guard has accepted.
     pub(super) fn step_peer_message(&mut self, from: NodeId, message: Message) {
         let is_heartbeat_response = matches!(message.body, Body::HeartbeatResponse { .. });
-        let is_first_response =
+        let is_first_since_heartbeat =
             if is_heartbeat_response { self.record_heartbeat_response(from) } else { false };
         if is_heartbeat_response && message.term.value() == self.raw.raft.term {
             self.clock.heartbeat_round.record_response(from.value());
@@ -45,8 +45,8 @@ impl Raft {
         if !self.admit_through_barrier(from, &message) {
             return;
         }
-        // The fence or its answer may be lost.
-        if is_first_response && let Some(barrier_index) = self.append_barriers.get(&from).copied() {
+        // Repeat an unanswered barrier once for each heartbeat, because it or its answer may have been lost.
+        if is_first_since_heartbeat && let Some(barrier_index) = self.append_barriers.get(&from).copied() {
             let is_sent = self.send_empty_append(from, barrier_index.value());
             if !is_sent {
                 self.append_barriers.remove(&from);
@@ -59,7 +59,7 @@ impl Raft {
         let _ = self.raw.step(message.into_raft(from));
         if let Some(state) = state_to_restore {
             self.resume_sending(from, state);
-            if is_first_response {
+            if is_first_since_heartbeat {
                 self.probe_log_end(from);
             }
         }
@@ -68,9 +68,9 @@ impl Raft {
         }
     }
 
-    /// Returns whether raft-rs is to get a message: it gets all but the rejections of appends that were replaced already.
+    /// Returns whether a message should be passed to raft-rs. Only rejections of appends that were already resent are dropped.
     ///
-    /// Removes a fence that the message answers, and sets one at the first rejection that interrupts the appends.
+    /// Removes a barrier that the message answers, and sets one at the first rejection that interrupts the appends.
     fn admit_through_barrier(&mut self, from: NodeId, message: &Message) -> bool {
         let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
             return true;

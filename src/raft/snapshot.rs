@@ -77,7 +77,7 @@ impl Raft {
         self.raw.step(message).expect("raft-rs knows its leader");
     }
 
-    /// Commits the log up to the position of a leader's snapshot, which it contains.
+    /// Commits the log up to `at`, the position of a snapshot from the leader. The log must contain that position.
     pub(crate) fn commit_snapshot(&mut self, at: Position) {
         self.raw.raft.raft_log.commit_to(at.index.value());
     }
@@ -87,6 +87,7 @@ impl Raft {
     /// A leader has every entry that was committed in an earlier term (Raft §5.4). A follower's entry at that index may differ.
     pub(crate) fn restore_commit(&mut self, index: LogIndex) {
         let raft = &mut self.raw.raft;
+        // raft-rs reports term 0 for an index outside its log.
         let is_of_earlier_term =
             raft.raft_log.term(index.value()).is_ok_and(|term| (1..raft.term).contains(&term));
         if raft.state == StateRole::Leader && is_of_earlier_term {

@@ -62,6 +62,7 @@ pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
 #[derive(Debug)]
 pub(crate) struct Channel {
     direction: Direction,
+    /// Random ID of the current session with the node. It is replaced whenever answers may have been lost.
     session: u64,
     session_rng: Stream,
     /// The node's mailbox for this session, once it has replied.
@@ -70,9 +71,9 @@ pub(crate) struct Channel {
     last_number: u64,
     /// Questions that are not sent yet.
     queued: FairQueue<PartitionId, QueuedQuestion>,
-    /// Position of each of those questions in `queued`.
+    /// Position of each unsent question in `queued`, by its tag.
     turns_by_tag: SortedMap<u64, Turn>,
-    /// Questions that were sent and have no answer.
+    /// Questions that were sent and have no answer, by their tags.
     open_questions: SortedMap<u64, OpenQuestion>,
     /// Number of urgent questions in `open_questions`.
     urgent_count: usize,
@@ -81,10 +82,12 @@ pub(crate) struct Channel {
     /// Exchanges without a reply, by their numbers. They include those of earlier sessions.
     exchanges: SortedMap<u64, ExchangeInFlight>,
     window: Window,
-    /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
+    /// Bytes of records in the longest recent reply, as an estimate for the next. The last reply alone could be short, and would
+    /// then admit so many polls that new questions would not fit into the window.
     recent_reply_bytes_max: usize,
-    /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
+    /// Whether the last reply had as many bytes of records as its exchange allowed. The node then has more records, even if no question is urgent.
     has_exhausted_grant: bool,
+    /// End of the backoff after a failed exchange.
     next_poll_at: Instant,
     /// Outcomes that were not polled yet, each with the tag of its question.
     outcomes: VecDeque<(u64, Outcome)>,
@@ -105,8 +108,11 @@ impl QueuedQuestion {
 
 #[derive(Debug)]
 struct OpenQuestion {
+    /// Number of the exchange that carried the question.
     exchange_number: u64,
+    /// Whether its answer is due soon, so that it is worth a poll of its own.
     is_urgent: bool,
+    /// Bytes of records that it asks for without waiting for new ones.
     backlog_bytes: usize,
 }
 
@@ -118,6 +124,7 @@ struct ExchangeInFlight {
     bytes: usize,
     /// Bytes of records that the reply may contain.
     granted_bytes: usize,
+    /// `false` for a poll, which only fetches answers.
     has_questions: bool,
     sent_at: Instant,
 }
@@ -211,7 +218,7 @@ impl Channel {
         }
     }
 
-    /// Returns whether the consumers have asked for too few records to keep the link busy.
+    /// Returns whether the consumers have asked for less than two windows of records, which is too few to keep the link busy.
     pub(crate) fn has_capacity(&self) -> bool {
         self.backlog_bytes < 2 * self.limit()
     }
@@ -298,7 +305,7 @@ impl Channel {
             Ok(Reply::Unknown) => Err(Failure::Lost("the node had no memory for the response".to_owned())),
             // The cluster was restored to a lower feature level, and the client's metadata does not show that yet.
             Ok(_) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
-            Err(failed_outcome) => Err(failed_outcome),
+            Err(failure) => Err(failure),
         };
         self.next_poll_at = now + POLL_BACKOFF;
         let is_busy = failed_outcome == Ok(Reply::Rejected(Rejection::Busy));
@@ -342,7 +349,7 @@ impl Channel {
         if mailbox != expected_mailbox {
             self.reset_session("the node has restarted, or has dropped an idle session".to_owned());
         }
-        // An idle node drops the mailbox, which loses nothing then.
+        // The node may drop an idle mailbox. With nothing outstanding no answer is lost, so any mailbox is accepted next time.
         if self.open_questions.is_empty() && self.exchanges.is_empty() {
             self.mailbox = None;
         }

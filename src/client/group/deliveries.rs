@@ -34,6 +34,7 @@ struct RecordRun {
     records: VecDeque<Consumed>,
     /// Position after the last record.
     position: RecordPosition,
+    /// Fencing token under which the records were read.
     token: LogIndex,
     /// Whether the partition's reader waits until these are taken.
     blocks_reader: bool,
@@ -121,7 +122,7 @@ impl Deliveries {
         Some(run.position.before(offset.max(run.start_position().offset())))
     }
 
-    /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
+    /// Drops the taken records that precede `position`, even if they were put back since. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
         let put_back_run = self.ready.front_mut().filter(|run| !run.blocks_reader);
         let Some(run) = self.in_progress.as_mut().or(put_back_run) else { return false };

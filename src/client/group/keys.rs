@@ -26,7 +26,7 @@ const FORMAT_VERSION: u8 = 1;
 /// A member of a consumer group, as other members and operators see it.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupMember {
-    /// The member's name, from [`GroupSettings::member_key`](super::GroupSettings::member_key).
+    /// The member's name, from [`GroupSettings::member`](super::GroupSettings::member).
     pub name: String,
     /// The numbers of the partitions that the member owns.
     pub partitions: BTreeSet<u32>,
@@ -34,7 +34,10 @@ pub struct GroupMember {
 
 /// The keys under which a consumer group stores its members and positions for one topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupKeys(String);
+pub struct GroupKeys(
+    /// The part that all keys share after their kind: `group/topic/`, with both names escaped.
+    String,
+);
 
 impl GroupKeys {
     /// Creates the keys for a group and a topic. Any string is a valid name.

@@ -158,16 +158,18 @@ pub enum GroupOutput {
 #[derive(Clone, Debug)]
 pub struct Group {
     keys: GroupKeys,
+    /// This member's ephemeral key, which lists its partitions.
     member_key: Bytes,
     settings: GroupSettings,
     now: Instant,
     partition_count: u32,
-    /// All members, as of the index `watched_until`.
+    /// All members by their keys, as of the log index `watched_until`.
     members: SortedMap<Bytes, KnownMember>,
     watched_until: LogIndex,
     watch: WatchState,
     /// What this member has to acquire and revoke. `None` if that must be computed again.
     rebalance: Option<Rebalance>,
+    /// Partitions that this member owns, by partition number, which is also the key of the maps below.
     owned: SortedMap<u32, OwnedPartition>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
     revocation_deadlines: SortedMap<u32, Instant>,
@@ -177,16 +179,18 @@ pub struct Group {
     next_commit_at: Instant,
     /// Whether the transaction in flight stores positions of processed records.
     is_storing_positions: bool,
-    /// Partition at which a commit continues that needs several transactions.
+    /// Partition at which the next transaction begins, if the positions do not fit into one. Otherwise 0.
     next_partition_to_commit: u32,
     requested_commit: Option<RequestedCommit>,
     is_leaving: bool,
+    /// The scan or transaction in flight.
     step: Step,
     outputs: VecDeque<GroupOutput>,
 }
 
 #[derive(Clone, Debug)]
 struct KnownMember {
+    /// Log index at which the member's key was created. It determines the member's rank.
     joined_at: LogIndex,
     member: GroupMember,
 }
@@ -195,13 +199,15 @@ struct KnownMember {
 #[derive(Clone, Debug)]
 struct RequestedCommit {
     changes: Transaction,
-    /// Position after the records that it commits.
+    /// Position after the records that it commits. `None` if the application has taken no records.
     position: Option<RecordPosition>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct OwnedPartition {
+    /// Fencing token: the log index of the transaction that acquired the partition.
     token: LogIndex,
+    /// Whether the last read returned no records.
     is_at_end: bool,
 }
 
@@ -209,11 +215,13 @@ struct OwnedPartition {
 enum WatchState {
     /// The members must be read before their changes can be watched.
     NeedsScan,
+    /// The next watch can be sent.
     Idle,
+    /// A watch is in flight.
     Waiting,
 }
 
-/// Request in progress, beside the watch.
+/// The scan or transaction in flight. There is at most one, and it runs concurrently with the watch.
 #[derive(Clone, Debug)]
 enum Step {
     Idle,
@@ -227,8 +235,9 @@ enum Step {
     },
     /// Acquires these partitions, each with its committed position.
     Acquiring(Vec<(u32, Option<RecordPosition>)>),
-    /// Any transaction of which only the success matters.
+    /// Joins the group, stores positions or releases partitions. The result needs no further handling.
     Writing,
+    /// Applies the application's transaction, together with positions.
     Committing {
         /// Number of the application's operations, which precede those for the positions.
         operation_count: usize,
@@ -313,8 +322,8 @@ impl Group {
         self.handle_timeout(now);
     }
 
-    /// Ends the work on records that were finished or committed in part, so that the rest is taken again. It does nothing after
-    /// any other use of the taken records.
+    /// Requeues the unprocessed rest of the taken records, after [`finish_before`](Self::finish_before) or
+    /// [`commit_before`](Self::commit_before). Otherwise it does nothing.
     pub fn put_back(&mut self) {
         self.deliveries.put_back(|partition_number| {
             !self.is_leaving && !self.revocation_deadlines.contains_key(&partition_number)
@@ -488,6 +497,8 @@ impl Group {
             let key = self.keys.position(partition_number);
             let unchanged_test =
                 entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
+            // An empty value means that no position was committed yet. Writing the value back makes the condition of a
+            // concurrent acquisition fail.
             let value = entry.map(|entry| entry.value).unwrap_or_default();
             acquired.push((partition_number, self.keys.decode_position(&value)?));
             transaction = transaction.when(key.clone(), unchanged_test).then(Operation::put(key, value));
@@ -497,7 +508,7 @@ impl Group {
     }
 
     fn on_transacted(&mut self, mut transacted: Transacted) -> Result<(), ClientError> {
-        // A transaction whose conditions fail reads the key of this member.
+        // If its conditions fail, a transaction reads this member's key instead. A missing key means that the member was removed.
         let has_read_own_key =
             matches!(&transacted.outcomes[..], [Outcome::Scanned(page)] if !page.entries.is_empty());
         if !transacted.is_met && !has_read_own_key {
@@ -563,7 +574,7 @@ impl Group {
                 .retain(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
             self.rebalance = Some(share);
         }
-        Ok(self.rebalance.get_or_insert_default())
+        Ok(self.rebalance.as_ref().expect("the rebalance was computed above"))
     }
 
     /// Begins the most urgent request, unless one is in progress.
@@ -585,6 +596,7 @@ impl Group {
         self.watch = WatchState::Waiting;
         let to_acquire: Vec<u32> =
             self.update_rebalance()?.to_acquire.iter().take(positions_max()).copied().collect();
+        // A revoked partition is released once the application has finished its records, or at its deadline.
         let busy_partition = self.deliveries.busy_partition();
         let releasable_partitions: Vec<u32> = self
             .revocation_deadlines
@@ -643,6 +655,7 @@ impl Group {
             .extract_if(self.next_partition_to_commit.., is_not_skipped)
             .take(positions_max())
             .collect();
+        // After a full transaction, more positions may be left. The commit then stays due, and continues after the last one.
         let last_of_full_transaction = due_positions.get(positions_max() - 1);
         match last_of_full_transaction {
             Some((last_partition, _)) => self.next_partition_to_commit = last_partition + 1,
@@ -656,6 +669,7 @@ impl Group {
         self.transact(Transaction { then: put_operations, ..Transaction::new() }, Step::Writing);
     }
 
+    /// Gives up revoked partitions, and commits their positions in the same transaction.
     fn release(&mut self, partition_numbers: &[u32]) {
         let mut transaction = Transaction::new();
         for partition_number in partition_numbers {

@@ -149,7 +149,9 @@ impl Rule {
 #[derive(Clone, Debug)]
 #[doc(alias = "QueueEntry")]
 pub struct Place {
+    /// Prefix of all keys of the queue.
     prefix: String,
+    /// Key of this participant's entry.
     key: Bytes,
     rule: Rule,
     /// Key of the marker that says up to which entry a barrier was open.
@@ -167,26 +169,30 @@ pub struct Place {
 enum State {
     /// Reads the queue, either its latest state or that at an index.
     Reading(Scan),
-    /// Some change lets the participant proceed, or makes it read the queue again.
+    /// Watches for a change that may let the participant proceed.
     Waiting {
         watch: WatchPosition,
+        /// Whether the watch covers only the predecessor's key, so that the queue must be read again after a change.
         rereads_on_change: bool,
     },
     /// Reads the marker, to learn for which entries the barrier was open. The queue is known up to this index.
     ReadingMarker(LogIndex),
     /// Writes the marker, because the barrier was open at this index.
     WritingMarker(LogIndex),
+    /// The rule is met: the participant holds the lock or permit, or has passed the barrier.
     Proceeding,
     /// Waits until the entry can be removed.
     Leaving {
         /// If the entry may still be in flight, all commands below this sequence number must end first.
         awaits_commands_below: Option<u64>,
     },
-    /// The entry is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
+    /// The entry of a barrier is removed. Checks whether participants of its *round*, who passed the barrier together, are left.
     Draining {
         /// Part of the queue that may still contain participants of its round.
         unread_range: kv::Range,
+        /// Watch for the departure of a participant. `None` while the queue is being read.
         watch: Option<WatchPosition>,
+        /// Whether to wait until the whole round has left, instead of finishing if a participant is left.
         waits_for_round: bool,
     },
     /// Removes the marker that says that the barrier was open.
@@ -223,7 +229,7 @@ impl Place {
 
     /// Returns the transaction that adds the entry to the queue.
     ///
-    /// Other clients can read `value`. It defaults to the mode of the entry, `last_exclusive` or `shared`.
+    /// Other clients can read `value`. It defaults to the mode of the entry, `alone` or `shared`.
     #[must_use]
     pub fn entry(&self, value: Option<Bytes>) -> Transaction {
         let value = value.unwrap_or(Bytes::from(self.rule.mode()));
@@ -333,6 +339,7 @@ impl Place {
         }
     }
 
+    /// Starts to read the queue as of the log index `at`, or its latest state if that is `None`.
     fn begin_reading(&mut self, at: Option<LogIndex>) {
         self.entries.clear();
         self.state = State::Reading(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
@@ -371,7 +378,7 @@ impl Place {
                 Ok(page) => {
                     self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_queue_entry(entry)));
                     if let Some(next_key) = page.next {
-                        // All pages show the same moment.
+                        // Read the remaining pages as of the same log index.
                         scan.at = Some(page.at);
                         scan.range = scan.range.clone().starting_at(next_key);
                         return Ok(true);
@@ -407,14 +414,16 @@ impl Place {
                     self.state = State::Waiting { watch, rereads_on_change: false };
                 }
             }
-            State::Draining { watch: watch @ Some(_), .. } => {
-                let watch_result = watch.as_mut().map(|watch| watch.answered(applied, answer));
-                if matches!(watch_result, Some(Ok(changes)) if changes.changes.is_empty()) {
-                    return Ok(false);
-                }
-                *watch = None;
-            }
             State::Draining { unread_range, watch, waits_for_round } => {
+                if let Some(active_watch) = watch {
+                    let watch_result = active_watch.answered(applied, answer);
+                    if watch_result.is_ok_and(|changes| changes.changes.is_empty()) {
+                        return Ok(false);
+                    }
+                    // After a change or an error, read the queue again.
+                    *watch = None;
+                    return Ok(true);
+                }
                 let page = decode::<Page>(answer)?;
                 let is_of_round = |(_, entry): &(Bytes, Entry)| {
                     is_queue_entry(entry) && Some(entry.created) <= self.last_token_of_round
@@ -450,7 +459,7 @@ impl Place {
                 let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
                 self.entries.insert(position, (change.key, entry));
             }
-            // The changes of one log entry are atomic. The next one may delete this participant.
+            // The changes of one log entry are atomic, so check the rule only after the last of them.
             if remaining_changes.peek().is_some_and(|next| next.at == change.at) {
                 continue;
             }
@@ -489,14 +498,14 @@ impl Place {
     }
 }
 
-/// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their
-/// mode.
+/// Returns whether an entry of a lock is in shared mode. The mode is the suffix of the key, or, for keys that earlier releases
+/// wrote without one, the value.
 pub(crate) fn is_shared_entry(key: &[u8], entry: &Entry) -> bool {
     key.ends_with(SHARED.as_bytes()) || (!key.ends_with(EXCLUSIVE.as_bytes()) && entry.value == SHARED)
 }
 
-/// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay
-/// for ever.
+/// Returns whether a key under a queue's prefix belongs to a participant. A key without a session, such as a copy, is ignored,
+/// because it would block the queue for ever.
 pub(crate) fn is_queue_entry(entry: &Entry) -> bool {
     entry.session.is_some()
 }

@@ -8,10 +8,13 @@
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
-//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
-//! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on. The rest of
-//! its [lineage](crate::node::Lineage) follows from level 6 on, with the sessions that are ended or claimed. From
-//! level 7 on, the later generations that have run beside the cluster come last, if there are any.
+//! recorded them, which the highest bit of the length indicates. Each of the following parts is present if it, or a later one, is in use:
+//!
+//! 1. The join tokens.
+//! 2. From feature level 5 on: the ID of the cluster, the access policy and the owners of sessions.
+//! 3. From level 6 on: the rest of the [lineage](crate::node::Lineage), and the sessions that are ended or claimed.
+//! 4. From level 7 on: the later generations that have run at the same time as this one.
+//! 5. The number of virtual nodes on the hash ring, unless it is the default.
 
 mod dry_run;
 mod effect;
@@ -54,13 +57,17 @@ pub type Ledger = ClusterState;
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClusterState {
     sessions: Sessions,
+    /// Addresses of the members.
     directory: Directory,
+    /// Topics, partitions, and the nodes that store them.
     metadata: Metadata,
     /// Active name and version of the state machine, once the log has recorded them.
     rules: Option<RulesInForce>,
     /// Join tokens, and the joins that they have admitted.
     enrollment: Enrollment,
+    /// ID of the cluster. `None` until the log has recorded one.
     id: Option<ClusterId>,
+    /// Access restrictions and revocations.
     policy: Policy,
     /// The current generation and how it began, from feature level 6 on.
     generation_info: Option<GenerationInfo>,
@@ -126,7 +133,7 @@ impl ClusterState {
         &self.coexistence
     }
 
-    /// Returns the number of virtual nodes on the hash ring, if the cluster was founded with one of its own.
+    /// Returns the number of virtual nodes on the hash ring, or `None` if the cluster was bootstrapped with the default.
     pub(crate) fn virtual_nodes(&self) -> Option<u32> {
         self.virtual_nodes
     }
@@ -183,7 +190,7 @@ impl ClusterState {
         })
     }
 
-    /// Returns whether an entry certainly means nothing to the state machine.
+    /// Returns whether an entry certainly has no effect on the state machine: it has no command for it, and expires no session.
     pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
         let Some(content) = entry.command() else { return true };
         let expires_no_session =
@@ -191,7 +198,7 @@ impl ClusterState {
         time_of_cluster_entry(content).is_some_and(expires_no_session)
     }
 
-    /// Applies the entry at `at`, and passes to `on_call` what it means for the state machine.
+    /// Applies the entry at `at`, and passes each resulting call of the state machine to `on_call`.
     pub(crate) fn apply_by(
         &mut self,
         at: Position,
@@ -279,13 +286,17 @@ impl ClusterState {
         }
         let Some(earlier_generation) = self.generation_info.take() else { return };
         let generation = earlier_generation.next_generation(resume_index, succession, nonce);
-        let assigns_node_ids = self.enrollment != Enrollment::default()
-            || earlier_generation
-                .forced_recovery
-                .as_ref()
-                .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
-        let last_assigned =
-            if assigns_node_ids { last_id_before(resume_index).max(self.enrollment.last) } else { None };
+        let has_used_join_tokens = self.enrollment != Enrollment::default();
+        let did_assign_before_last_recovery = earlier_generation
+            .forced_recovery
+            .as_ref()
+            .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
+        // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
+        let last_assigned = if has_used_join_tokens || did_assign_before_last_recovery {
+            last_id_before(resume_index).max(self.enrollment.last)
+        } else {
+            None
+        };
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut forced_recovery = ForcedRecovery::new(
@@ -296,6 +307,7 @@ impl ClusterState {
             last_assigned,
         );
         if succession.new_id.is_some() {
+            // An independent cluster does not look for the members of the one that it was copied from.
             forced_recovery.former_members.clear();
         }
         self.generation_info = Some(GenerationInfo {
@@ -365,8 +377,8 @@ impl ClusterState {
         )
     }
 
-    /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
-    /// The copy shares large parts with the original.
+    /// Captures the current state, and returns a function that later encodes it as [`ClusterState::snapshot`] does.
+    /// Capturing is cheap, because the large parts are shared.
     pub(crate) fn deferred_snapshot(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
         let sessions = self.sessions.clone();
         let directory = self.directory.clone();
@@ -437,7 +449,7 @@ impl ClusterState {
         split_snapshot(snapshot).map(|parts| parts.rules)
     }
 
-    /// Returns a copy that shares its memory with this state.
+    /// Returns a cheap copy of the sessions and the active version, to which entries can be applied without changing this state.
     pub(crate) fn dry_run(&self) -> DryRun {
         let sessions = self.sessions.clone();
         let rules = self.rules.clone();
@@ -516,6 +528,7 @@ fn encode_snapshot(
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
     let (owners, owner_exceptions) = sessions.owners.snapshot_parts();
+    // Parts are identified by their order, so a part must also be written if a later one is.
     let writes_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
     let writes_generation_info =
         generation_info.is_some() || !owner_exceptions.is_empty() || writes_coexistence;

@@ -41,7 +41,7 @@ pub(crate) struct Owners {
     session_count_by_owner: SharedMap<Principal, usize>,
 }
 
-/// The sessions that are not simply their owner's. There are none below feature level 6.
+/// The sessions that an operator has ended, or that a client has claimed. There are none below feature level 6.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Exceptions {
     /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
@@ -96,7 +96,8 @@ impl Owners {
         self.exceptions.ended_by_operator.len()
     }
 
-    /// Returns whether a restricted client has its quota: as many sessions as it leaves to other restricted clients.
+    /// Returns whether a restricted client has reached its quota: it has at least as many sessions as there are free slots outside
+    /// the reserve.
     pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
         let reserved_slots = capacity / RESERVE_DIVISOR;
         self.count(client) >= free_slots.saturating_sub(reserved_slots)

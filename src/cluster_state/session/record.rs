@@ -19,7 +19,9 @@ use crate::partition::metadata;
 /// Content of a log entry: a proposal with the cluster time at which the leader appended it.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Record<'a> {
+    /// A command outside a session.
     Command(ClusterTime, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
+    /// A command in a session, which is applied at most once.
     Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
     /// Opens a session with this lifetime in milliseconds.
     Open(ClusterTime, u64),

@@ -91,7 +91,7 @@ pub struct Ordered {
     pub length: usize,
 }
 
-/// What a log entry means for the state machine.
+/// A call that applying a log entry makes to the state machine, or to the rest of the cluster state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'a> {
     /// A session has ended.
@@ -104,6 +104,7 @@ pub(crate) enum Call<'a> {
 
 /// Returns a function for [`Sessions::apply_by`] that passes on the command and ignores the end of sessions.
 pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
+    // The `Option` lets an `FnMut` consume the `FnOnce`.
     let mut execute = Some(execute);
     move |_, call| match (call, execute.take()) {
         (Call::Execute(.., command), Some(execute)) => execute(command),
@@ -118,6 +119,7 @@ pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnM
 /// The session table, which is part of the replicated state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Sessions {
+    /// Latest cluster time in the log.
     pub(super) time: ClusterTime,
     /// Sessions by ID. Snapshots in progress share them, so that copying the map is cheap.
     pub(super) open: SharedMap<LogIndex, Arc<Session>>,
@@ -142,6 +144,7 @@ pub(crate) struct Session {
     pub(super) expires_at: ClusterTime,
     /// Lowest sequence number that may still be executed or answered.
     pub(super) oldest_number: u64,
+    /// Cached responses, by sequence number.
     pub(super) answers: SortedMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
     pub(super) cached_bytes: usize,
@@ -263,16 +266,20 @@ impl Sessions {
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
         };
-        // The leader could not check the owner if it had not applied the opening of the session yet.
         let has_command = !command.is_empty();
+        // The owner is checked here as well, because the leader may have appended the entry before it applied the opening of the
+        // session.
         let permission = self.owners.admit(ticket.session, caller_info, has_command, feature_level);
-        match (permission, session.answers.last_key_value()) {
-            (Permission::Denied, _) => return Applied::Expired,
-            (Permission::RenewOnly, _) if ticket.number == Ticket::END => return Applied::Expired,
-            (Permission::Claim, Some((last_number, _))) => {
-                session.discard_answers_below(last_number.saturating_add(1))
+        match permission {
+            Permission::Denied => return Applied::Expired,
+            Permission::RenewOnly if ticket.number == Ticket::END => return Applied::Expired,
+            Permission::Claim => {
+                // The claimant must not read the responses that were cached for other callers.
+                if let Some((last_number, _)) = session.answers.last_key_value() {
+                    session.discard_answers_below(last_number.saturating_add(1));
+                }
             }
-            (Permission::Claim | Permission::RenewOnly | Permission::Full, _) => {}
+            Permission::RenewOnly | Permission::Full => {}
         }
         let expires_at = now.after(Duration::from_millis(session.lifetime_ms));
         let previous_expiry = core::mem::replace(&mut session.expires_at, expires_at);
@@ -282,7 +289,8 @@ impl Sessions {
             return Applied::without_command(at);
         }
         let is_keep_alive = feature_level >= LEASES && command.is_empty();
-        if feature_level >= SESSIONS_END || !is_keep_alive {
+        let acknowledges_responses = feature_level >= SESSIONS_END || !is_keep_alive;
+        if acknowledges_responses {
             session.discard_answers_below(ticket.oldest);
         }
         if is_keep_alive {
