@@ -43,7 +43,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut cluster = Cluster::new(rng, verbose);
     let result = caught(|| {
         cluster.bootstrap();
-        cluster.on_read = Some(faults::step);
+        cluster.step_during_read = Some(faults::step);
         for _ in 0..STEPS {
             faults::step(&mut cluster);
         }

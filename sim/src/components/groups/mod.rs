@@ -74,7 +74,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
         partitions: (0..saturating_u32(partition_count))
-            .store(|number| (number, Partition::default()))
+            .map(|number| (number, Partition::default()))
             .collect(),
         members: SortedMap::new(),
         processed_records: BTreeSet::new(),
