@@ -21,8 +21,8 @@ use crate::partition::controller::{DiskQuery, DiskReport};
 use crate::partition::replicas::traffic::Restart;
 
 /// Kinds of log entries: a node's entry in the directory, and a control entry.
-const LISTING: u32 = 3;
-const CONTROL: u32 = 6;
+const MEMBER_RECORD_ENTRY: u32 = 3;
+const CONTROL_ENTRY: u32 = 6;
 
 /// Kinds of control entries that never enter a log. Number new ones from 64, so that they stay apart from those that do.
 const INTRODUCTION: u32 = 3;
@@ -99,7 +99,7 @@ impl Extension {
             Extension::Unreached(members) => encode_control(UNREACHED, members),
             Extension::OlderCluster { node, is_final } => encode_control(OLDER_CLUSTER, &(node, is_final)),
             Extension::ClusterAge { time, node, listing } => {
-                codec::encode(&(LISTING, time, node, listing)).into()
+                codec::encode(&(MEMBER_RECORD_ENTRY, time, node, listing)).into()
             }
         }
     }
@@ -107,13 +107,13 @@ impl Extension {
     pub(super) fn decode(mut entry: &[u8]) -> Option<Extension> {
         let (kind, time): (u32, ClusterTime) = decode_next(&mut entry)?;
         let extension = match kind {
-            LISTING => Extension::ClusterAge {
+            MEMBER_RECORD_ENTRY => Extension::ClusterAge {
                 time,
                 node: decode_next(&mut entry)?,
                 listing: decode_next(&mut entry)?,
             },
             // An extension has no timestamp, unlike a control entry in the log.
-            CONTROL if time == ClusterTime::default() => match decode_next(&mut entry)? {
+            CONTROL_ENTRY if time == ClusterTime::default() => match decode_next(&mut entry)? {
                 INTRODUCTION => Extension::Introduction {
                     rules: decode_next(&mut entry)?,
                     wants_reply: decode_next(&mut entry)?,
@@ -145,7 +145,7 @@ impl Extension {
 }
 
 fn encode_control(kind: u32, fields: &impl Serialize) -> Bytes {
-    codec::encode(&(CONTROL, ClusterTime::default(), kind, fields)).into()
+    codec::encode(&(CONTROL_ENTRY, ClusterTime::default(), kind, fields)).into()
 }
 
 /// Decodes the next value, and removes its bytes.

@@ -64,15 +64,15 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
 
 /// Encodes a message of the process with this node ID and boot number.
 pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
-    let no_call = CallId { node, boot, number: NO_CALL };
+    let unused_call_id = CallId { node, boot, number: NO_CALL };
     let no_position = Position::default();
-    let encode_extension = |extension| encode_extensions(no_call, no_position, [extension]);
+    let encode_extension = |extension| encode_extensions(unused_call_id, no_position, [extension]);
     match message {
         PeerMessage::Formation(message) => Message::Formation(message),
         PeerMessage::Raft(message) => Message::Raft(message),
         PeerMessage::Forward { call, term, proposal } => Message::Forward { call, term, proposal },
         PeerMessage::Forwards { term, proposals } => {
-            Message::Forwards { term, wanted: name_senders(proposals, no_call) }
+            Message::Forwards { term, wanted: insert_sender_items(proposals, unused_call_id) }
         }
         PeerMessage::Forwarded { call, reply } => Message::Forwarded { call, reply },
         PeerMessage::Snapshot(message) => Message::Transfer(message),
@@ -98,7 +98,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             let extensions = [Extension::Introduction { rules, wants_reply }]
                 .into_iter()
                 .chain(initial_state.map(Extension::InitialState));
-            encode_extensions(CallId { boot, ..no_call }, no_position, extensions)
+            encode_extensions(CallId { boot, ..unused_call_id }, no_position, extensions)
         }
         PeerMessage::Behind => encode_extension(Extension::Behind),
         PeerMessage::EqualAges => encode_extension(Extension::EqualAges),
@@ -115,9 +115,9 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
             encode_extension(Extension::OlderCluster { node, is_final })
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
-            encode_extensions(no_call, applied, [Extension::ClusterAge { time, node, listing }])
+            encode_extensions(unused_call_id, applied, [Extension::ClusterAge { time, node, listing }])
         }
-        PeerMessage::Unknown => encode_extensions(no_call, no_position, []),
+        PeerMessage::Unknown => encode_extensions(unused_call_id, no_position, []),
     }
 }
 
@@ -145,7 +145,7 @@ fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<I
 
 fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     let Reply::Entries(entries) = reply else { return None };
-    let extension_at = |position: usize| Extension::decode(entries.get(position)?.command()?);
+    let extension_at = |entry_number: usize| Extension::decode(entries.get(entry_number)?.command()?);
     Some(match extension_at(0)? {
         Extension::Introduction { rules, wants_reply } => {
             let initial_state =
@@ -173,14 +173,17 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
 }
 
 /// Puts an item that names the sender before each run of that sender's proposals.
-fn name_senders(proposals: Vec<(CallId, Submitted)>, no_call: CallId) -> Vec<(CallId, Proposal)> {
+fn insert_sender_items(
+    proposals: Vec<(CallId, Submitted)>,
+    unused_call_id: CallId,
+) -> Vec<(CallId, Proposal)> {
     let mut items = Vec::with_capacity(proposals.len() + 1);
     let mut previous_sender = None;
     for (call, Submitted { sender, proposal }) in proposals {
         if let Some(sender) = sender
             && previous_sender.as_ref() != Some(&sender)
         {
-            items.push((no_call, Proposal::Command(envelope::encode(&Tagged::Sender(*sender)))));
+            items.push((unused_call_id, Proposal::Command(envelope::encode(&Tagged::Sender(*sender)))));
             previous_sender = Some(sender);
         }
         items.push((call, proposal));
@@ -188,7 +191,7 @@ fn name_senders(proposals: Vec<(CallId, Submitted)>, no_call: CallId) -> Vec<(Ca
     items
 }
 
-/// Reverses [`name_senders`].
+/// Reverses [`insert_sender_items`].
 fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
     let mut proposals = Vec::with_capacity(items.len());
     let mut sender = None;

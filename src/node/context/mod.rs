@@ -229,8 +229,9 @@ impl Context {
 
     /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode such a message.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
-        let is_sent = self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
-        if is_sent { self.lineage() } else { None }
+        let includes_lineage =
+            self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
+        if includes_lineage { self.lineage() } else { None }
     }
 
     /// Returns whether a node was removed, and no joint change still counts its vote.
@@ -246,8 +247,8 @@ impl Context {
     /// Checks whether a log that a recovery or restore has lost may have assigned this ID.
     pub(super) fn may_be_assigned_in_lost_log(&self, node: NodeId) -> bool {
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
-        let may_be_assigned = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
-        may_be_assigned && self.membership().is_some_and(|membership| !membership.has_known(node))
+        let is_in_assigned_range = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
+        is_in_assigned_range && self.membership().is_some_and(|membership| !membership.has_known(node))
     }
 
     /// Checks that the log has reached the feature level of access control, even if that is not applied yet.

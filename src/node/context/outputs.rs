@@ -119,9 +119,13 @@ impl Context {
     /// Returns the reply to a change of the metadata that the leader refuses without an entry.
     ///
     /// The caller may know entries that a new leader, or one with a slow disk, has yet to apply. It then has to retry.
-    /// `is_ahead` says whether the change names a later version than the metadata has.
-    pub(in crate::node) fn reject_metadata_change(&mut self, refusal: Refusal, is_ahead: bool) -> Reply {
-        if is_ahead && self.applied < self.last_index() {
+    /// `is_ahead_of_metadata` says whether the change names a later version than the metadata has.
+    pub(in crate::node) fn reject_metadata_change(
+        &mut self,
+        refusal: Refusal,
+        is_ahead_of_metadata: bool,
+    ) -> Reply {
+        if is_ahead_of_metadata && self.applied < self.last_index() {
             return self.reject(Rejection::Busy);
         }
         let term = self.soft_state().map(|soft_state| soft_state.term).unwrap_or_default();

@@ -76,13 +76,13 @@ impl Context {
     fn best_address(&self, node: NodeId) -> Option<PeerName> {
         let directory_address = self.member_record(node).map(|record| &record.address);
         // The lowest rank wins: prefer this cluster, then the address in the directory, then an address that is not a seed.
-        let rank = |address: &&PeerName| {
+        let sort_key = |address: &&PeerName| {
             let is_other_cluster = self.links.is_foreign(address);
             let is_not_in_directory = Some(*address) != directory_address;
             let is_seed = self.config.peers.contains(*address);
             (is_other_cluster, is_not_in_directory, is_seed)
         };
-        self.links.addresses_in_any_cluster(node).min_by_key(rank).cloned()
+        self.links.addresses_in_any_cluster(node).min_by_key(sort_key).cloned()
     }
 
     /// Returns the state of the links, except those to former members that do not answer.

@@ -178,7 +178,7 @@ impl Gate {
     }
 
     /// Adds the formation state that a node starts with to its first batch. No message depends on it.
-    pub(super) fn begin_with(&mut self, formation_state: formation::FormationState) {
+    pub(super) fn add_initial_formation_state(&mut self, formation_state: formation::FormationState) {
         self.open_batch.standing = Some(formation_state);
     }
 

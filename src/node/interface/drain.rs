@@ -39,7 +39,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What the driver has been asked to do, beside the outputs of the node itself.
 #[derive(Debug)]
-pub(super) struct Duties {
+pub(super) struct DriverAdapter {
     phase: Phase,
     /// Configured peers for which there was no `Dial` yet.
     undialed_peers: Vec<PeerName>,
@@ -50,7 +50,7 @@ pub(super) struct Duties {
     next_space_check_at: Instant,
     maintenance: MaintenanceSchedule,
     /// Number of store tasks so far, apart from reads.
-    issued_changes: u64,
+    issued_non_read_count: u64,
     /// Whether the store has detached a saver, so that saving a snapshot is a job.
     has_saver: bool,
     watchdog: Watchdog,
@@ -73,9 +73,9 @@ enum Phase {
     Drained,
 }
 
-impl Duties {
-    pub(super) fn new(node: &Core<'_>) -> Duties {
-        Duties {
+impl DriverAdapter {
+    pub(super) fn new(node: &Core<'_>) -> DriverAdapter {
+        DriverAdapter {
             phase: Phase::Preamble,
             // Reversed, because the peers are popped from the end.
             undialed_peers: node.cx.config.peers.iter().rev().cloned().collect(),
@@ -84,7 +84,7 @@ impl Duties {
             next_wall_clock_read_at: node.cx.now,
             next_space_check_at: node.cx.now,
             maintenance: MaintenanceSchedule::default(),
-            issued_changes: 0,
+            issued_non_read_count: 0,
             has_saver: false,
             watchdog: Watchdog::new(node.cx.config.id, node.cx.config.peers.clone()),
             shutdown_started_at: None,
@@ -94,7 +94,7 @@ impl Duties {
 
     pub(super) fn handle(&mut self, node: &mut Core<'_>, now: Instant, input: NodeInput) {
         if let Some(receipt) = input.receipt {
-            let is_for_this_node = self.accept(now, &receipt);
+            let is_for_this_node = self.accept_result(now, &receipt);
             if !is_for_this_node {
                 return;
             }
@@ -123,8 +123,8 @@ impl Duties {
     }
 
     /// Records the result of a task or a job. Returns whether it is for this node.
-    fn accept(&mut self, now: Instant, receipt: &Receipt) -> bool {
-        let is_for_this_node = self.watchdog.accept(receipt);
+    fn accept_result(&mut self, now: Instant, receipt: &Receipt) -> bool {
+        let is_for_this_node = self.watchdog.accept_result(receipt);
         if is_for_this_node && receipt.kind == WorkKind::Task {
             self.has_saver |= receipt.task_report.has_saver;
             self.maintenance.on_task_ended(now, receipt.task_report.is_tidy);
@@ -241,11 +241,11 @@ impl Duties {
         self.maintenance.on_task_started();
         let task = StoreTask {
             operation,
-            preceding_changes: self.issued_changes,
+            preceding_changes: self.issued_non_read_count,
             receipt: self.watchdog.issue(WorkKind::Task),
         };
         if !task.is_read() {
-            self.issued_changes += 1;
+            self.issued_non_read_count += 1;
         }
         task
     }

@@ -2,7 +2,7 @@
 
 use core::ops::Deref;
 
-use super::drain::Duties;
+use super::drain::DriverAdapter;
 use super::input::NodeInput;
 use super::job::NodeJob;
 use super::maintenance::StoreMaintenance;
@@ -78,7 +78,7 @@ use crate::node::{Config, Durable, Output, StartError, StartOptions};
 #[derive(Debug)]
 pub struct NodeMachine<S> {
     node: Node<S>,
-    duties: Duties,
+    adapter: DriverAdapter,
 }
 
 impl<S: StateMachine> NodeMachine<S> {
@@ -149,7 +149,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// The node sends no heartbeat meanwhile, so end the job after a few milliseconds.
     #[must_use]
     pub fn run_local(&mut self, job: NodeJob, mut should_continue: impl FnMut() -> bool) -> NodeInput {
-        let is_local = job.uses_state_machine() && self.duties.has_issued(&job);
+        let is_local = job.uses_state_machine() && self.adapter.has_issued(&job);
         if is_local && let Some(result) = self.node.core_mut().run_local(&mut should_continue) {
             return NodeInput::result(job.receipt, Some(result));
         }
@@ -163,8 +163,8 @@ impl<S: StateMachine> NodeMachine<S> {
     pub fn new(mut node: Node<S>) -> NodeMachine<S> {
         node.hold_queries();
         node.detect_pauses();
-        let duties = Duties::new(node.core());
-        NodeMachine { node, duties }
+        let adapter = DriverAdapter::new(node.core());
+        NodeMachine { node, adapter }
     }
 
     /// Leaves the [maintenance](crate::node::Storage::tidy) of the store to the driver, so that the node returns no tasks for it.
@@ -172,7 +172,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// This is optional. If the thread of the store does the steps by itself, that saves two wake-ups of the node after an isolated write.
     #[must_use = "the store needs its maintenance"]
     pub fn detach_maintenance(&mut self) -> StoreMaintenance {
-        self.duties.detach_maintenance()
+        self.adapter.detach_maintenance()
     }
 
     /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.
@@ -180,7 +180,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it. Until the node
     /// is finished or dropped, it has the [saver](crate::node::Storage::detach_saver) of the store, and with that its lock.
     pub fn finish(mut self) -> StoreTask {
-        self.duties.issue_task(StoreOperation::Finish)
+        self.adapter.issue_task(StoreOperation::Finish)
     }
 
     /// Like [`finish`](NodeMachine::finish), but also returns the job that drops the state machine, if the node is offloaded.
@@ -188,7 +188,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Use this on a thread that must not block, because dropping a large state or closing a database takes time.
     pub fn finish_in_background(mut self) -> (StoreTask, Option<NodeJob>) {
         let work = self.node.core_mut().release_state_machine();
-        let job = work.map(|work| self.duties.issue_background_job(self.node.core(), work));
+        let job = work.map(|work| self.adapter.issue_background_job(self.node.core(), work));
         (self.finish(), job)
     }
 
@@ -221,7 +221,7 @@ impl<S: StateMachine> NodeMachine<S> {
 
     /// Like `poll`, but first shows `observe` the output as observers and flight recordings know it, if it has such a form.
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
-        self.duties.poll(self.node.core_mut(), &mut observe)
+        self.adapter.poll(self.node.core_mut(), &mut observe)
     }
 
     /// Replaces the node by a copy from its image, for the checker of images. No job may have the state machine.
@@ -239,14 +239,14 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
     type Output = NodeOutput;
 
     fn handle(&mut self, now: Instant, input: NodeInput) {
-        self.duties.handle(self.node.core_mut(), now, input);
+        self.adapter.handle(self.node.core_mut(), now, input);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
         // A clock that has gone back does not reach the deadline. The node must see it and panic, or it would hang silently.
         let has_clock_gone_back = now < self.node.core.cx.now;
         if self.deadline().is_some_and(|deadline| deadline <= now || has_clock_gone_back) {
-            self.duties.fire_timers(self.node.core_mut(), now);
+            self.adapter.fire_timers(self.node.core_mut(), now);
         }
     }
 
@@ -256,7 +256,7 @@ impl<S: StateMachine> Machine for NodeMachine<S> {
 
     /// Returns `None` only if the node has halted.
     fn deadline(&self) -> Option<Instant> {
-        self.duties.deadline(self.node.core())
+        self.adapter.deadline(self.node.core())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::node::Event;
 use crate::node::compat::ids::is_reserved;
 
 /// Number of readings of the wall clock, 10 s apart, after which a result is overdue. A pause counts as only one.
-const OVERDUE_AFTER_READINGS: u8 = 4;
+const OVERDUE_AFTER_CHECKS: u8 = 4;
 
 /// A duty, with its number in the guide.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -40,7 +40,7 @@ struct OutstandingWork {
     number: u64,
     kind: WorkKind,
     /// Consecutive readings of the wall clock at which the driver ran nothing of this kind.
-    idle_readings: u8,
+    idle_check_count: u8,
 }
 
 #[derive(Debug)]
@@ -48,14 +48,14 @@ pub(super) struct Watchdog {
     origin: Arc<Origin>,
     last_receipt_number: u64,
     /// In the order of their numbers.
-    outstanding: VecDeque<OutstandingWork>,
+    outstanding_work: VecDeque<OutstandingWork>,
     /// Number of requests for the wall clock since the driver last reported it.
-    unanswered_readings: u8,
+    unanswered_clock_requests: u8,
     pending_requests: SortedMap<RequestId, ()>,
     /// Addresses stay after a `HangUp`, because the driver may have queued their state before.
     dialed_addresses: BTreeSet<PeerName>,
     violated_duties: Vec<Duty>,
-    reports: VecDeque<Event>,
+    violation_events: VecDeque<Event>,
 }
 
 impl Watchdog {
@@ -63,24 +63,24 @@ impl Watchdog {
         Watchdog {
             origin: Arc::new(Origin::new(node)),
             last_receipt_number: 0,
-            outstanding: VecDeque::new(),
-            unanswered_readings: 0,
+            outstanding_work: VecDeque::new(),
+            unanswered_clock_requests: 0,
             pending_requests: SortedMap::new(),
             dialed_addresses: peers,
             violated_duties: Vec::new(),
-            reports: VecDeque::new(),
+            violation_events: VecDeque::new(),
         }
     }
 
     pub(super) fn poll(&mut self) -> Option<Event> {
-        self.reports.pop_front()
+        self.violation_events.pop_front()
     }
 
     /// Returns the receipt for a new task or job.
     pub(super) fn issue(&mut self, kind: WorkKind) -> Receipt {
         self.last_receipt_number += 1;
         let number = self.last_receipt_number;
-        self.outstanding.push_back(OutstandingWork { number, kind, idle_readings: 0 });
+        self.outstanding_work.push_back(OutstandingWork { number, kind, idle_check_count: 0 });
         Receipt { origin: Arc::clone(&self.origin), number, kind, task_report: TaskReport::default() }
     }
 
@@ -93,7 +93,7 @@ impl Watchdog {
     }
 
     /// Records a result. Returns `false` if it is that of another node, or of an earlier start.
-    pub(super) fn accept(&mut self, receipt: &Receipt) -> bool {
+    pub(super) fn accept_result(&mut self, receipt: &Receipt) -> bool {
         if !self.has_issued(receipt) {
             let node = receipt.origin.node;
             self.report(
@@ -102,8 +102,9 @@ impl Watchdog {
             );
             return false;
         }
-        if let Ok(position) = self.outstanding.binary_search_by_key(&receipt.number, |work| work.number) {
-            self.outstanding.remove(position);
+        if let Ok(position) = self.outstanding_work.binary_search_by_key(&receipt.number, |work| work.number)
+        {
+            self.outstanding_work.remove(position);
         }
         if receipt.task_report.is_out_of_order {
             self.report(
@@ -116,15 +117,15 @@ impl Watchdog {
 
     /// Records that the node asks for the wall clock, and looks for overdue results. Slow work is not the driver's fault.
     pub(super) fn on_wall_clock_requested(&mut self) {
-        self.unanswered_readings = (self.unanswered_readings + 1).min(OVERDUE_AFTER_READINGS);
+        self.unanswered_clock_requests = (self.unanswered_clock_requests + 1).min(OVERDUE_AFTER_CHECKS);
         let mut overdue_description = None;
-        if self.unanswered_readings == OVERDUE_AFTER_READINGS {
+        if self.unanswered_clock_requests == OVERDUE_AFTER_CHECKS {
             overdue_description = Some("`ReadWallClock`");
         }
-        for work in &mut self.outstanding {
+        for work in &mut self.outstanding_work {
             let is_idle = !self.origin.is_running(work.kind);
-            work.idle_readings = if is_idle { work.idle_readings.saturating_add(1) } else { 0 };
-            if work.idle_readings >= OVERDUE_AFTER_READINGS {
+            work.idle_check_count = if is_idle { work.idle_check_count.saturating_add(1) } else { 0 };
+            if work.idle_check_count >= OVERDUE_AFTER_CHECKS {
                 overdue_description = Some(match work.kind {
                     WorkKind::Task => "a task of the store",
                     WorkKind::Job => "a job",
@@ -137,7 +138,7 @@ impl Watchdog {
     }
 
     pub(super) fn on_wall_clock(&mut self) {
-        self.unanswered_readings = 0;
+        self.unanswered_clock_requests = 0;
     }
 
     pub(super) fn record_dial(&mut self, name: &PeerName) {
@@ -174,7 +175,7 @@ impl Watchdog {
             let duty = duty.number();
             let reason =
                 format!("the driver has violated duty {duty} of docs/develop/custom-driver.md: {violation}");
-            self.reports.push_back(Event::DutyViolated { duty, reason });
+            self.violation_events.push_back(Event::DutyViolated { duty, reason });
         }
     }
 }

@@ -94,9 +94,9 @@ impl Core<'_> {
         } else {
             cx.metadata().feature_level() >= level
         };
-        let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        let may_have_unapplied_level = !cx.has_applied_decisions() || is_raising_first_level(cx);
         let is_busy = cx.access.in_flight() >= PENDING_CHANGES_MAX || self.state.leaving.is_closed();
-        let may_reach_level_soon = may_be_behind && !has_level;
+        let may_reach_level_soon = may_have_unapplied_level && !has_level;
         if is_busy || may_reach_level_soon {
             return Err(cx.reject(Rejection::Busy));
         }
@@ -135,9 +135,9 @@ impl Core<'_> {
             AccessQuery::Sessions(selector, from_index) => AccessAnswer::Sessions(
                 cluster_state.session_table().page(*selector, *from_index, cx.cluster_time()),
             ),
-            AccessQuery::HasSeen(subject) => {
-                let has_session = matches!(subject, Revocation::Name(name) if cluster_state.session_table().owners.count(name) > 0);
-                AccessAnswer::HasSeen(has_session || cx.access.seen.contains(subject))
+            AccessQuery::HasSeen(name_or_certificate) => {
+                let has_session = matches!(name_or_certificate, Revocation::Name(name) if cluster_state.session_table().owners.count(name) > 0);
+                AccessAnswer::HasSeen(has_session || cx.access.seen.contains(name_or_certificate))
             }
             AccessQuery::TopicNames(topics) => {
                 let id_with_name =

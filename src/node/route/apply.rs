@@ -69,22 +69,22 @@ impl Core<'_> {
         }
     }
 
-    fn apply_command(&mut self, position: Position, entry: &[u8]) -> Applied {
+    fn apply_command(&mut self, position: Position, payload: &[u8]) -> Applied {
         let host = &mut self.host;
         let comparison = &mut self.state.comparison;
         let partition_count_before = self.cx.metadata().partitions();
         let mut ended_session_count = 0;
-        let version = self.cx.cluster_state.version();
+        let active_version = self.cx.cluster_state.version();
         let mut control_entry = None;
         let mut failure = None;
-        let outcome = self.cx.cluster_state.apply_by(position, entry, |context, call| {
+        let outcome = self.cx.cluster_state.apply_by(position, payload, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
             }
             if failure.is_some() {
                 return Bytes::new();
             }
-            let Some(effect) = Effect::of(&context, call, version) else { return Bytes::new() };
+            let Some(effect) = Effect::of(&context, call, active_version) else { return Bytes::new() };
             let answer = host.change(&context, effect).unwrap_or_else(|error| {
                 failure = Some(error);
                 Bytes::new()
@@ -109,13 +109,13 @@ impl Core<'_> {
         match &outcome {
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
-                self.state.audits.count_command(entry.len());
-                self.cx.database.count_command(entry.len());
+                self.state.audits.count_command(payload.len());
+                self.cx.database.count_command(payload.len());
                 self.state.comparison.schedule_mark(&self.cx);
                 self.state.snapshots.retry_soon_if_full(self.cx.now);
                 // A leader has counted the command when it admitted it.
                 if !self.cx.is_leader() {
-                    self.state.snapshots.charge(position.index, entry.len());
+                    self.state.snapshots.charge(position.index, payload.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
@@ -127,14 +127,14 @@ impl Core<'_> {
                     self.cx.emit_event(Event::AddressConflict(conflict));
                 }
             }
-            Applied::Metadata(ordered) => {
+            Applied::Metadata(applied_command) => {
                 let metadata = self.cx.cluster_state.metadata();
                 self.cx.count_work(metadata.examined_partition_count(
-                    &ordered.answer,
-                    &ordered.deltas,
+                    &applied_command.answer,
+                    &applied_command.deltas,
                     partition_count_before,
                 ));
-                self.on_metadata_applied(ordered);
+                self.on_metadata_applied(applied_command);
             }
             Applied::Opened(_) | Applied::Expired | Applied::Malformed => {}
         }
@@ -142,13 +142,13 @@ impl Core<'_> {
     }
 
     /// Passes an applied metadata command to the parts, and reports what it has changed.
-    fn on_metadata_applied(&mut self, ordered: &Ordered) {
-        self.state.for_each_part(|part| part.handle_metadata_applied(&mut self.cx, ordered));
-        if ordered.deltas.is_empty() {
+    fn on_metadata_applied(&mut self, applied_command: &Ordered) {
+        self.state.for_each_part(|part| part.handle_metadata_applied(&mut self.cx, applied_command));
+        if applied_command.deltas.is_empty() {
             return;
         }
-        let deltas = ordered.deltas.clone();
-        self.cx.emit_event(Event::Metadata { at: ordered.at.index, deltas });
+        let deltas = applied_command.deltas.clone();
+        self.cx.emit_event(Event::Metadata { at: applied_command.at.index, deltas });
         self.halt_if_outdated();
     }
 
@@ -169,18 +169,18 @@ impl Core<'_> {
     }
 
     /// State machine -> timer and waiting queries: passes on what has changed after an index.
-    pub(super) fn propagate_changes(&mut self, after: LogIndex) {
-        let watched_after = self.state.waiting_queries.watched_after(after);
+    pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
+        let watched_after = self.state.waiting_queries.watched_after(applied_before);
         let Some(progress) = self.host.progress(watched_after) else { return };
         match progress.deadline {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
-        if let Some(after) = watched_after {
+        if let Some(applied_before) = watched_after {
             let waiting_queries = &mut self.state.waiting_queries;
             let released_queries =
                 self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
-            waiting_queries.release(&released_queries, after);
+            waiting_queries.release(&released_queries, applied_before);
         }
     }
 

@@ -48,7 +48,7 @@ impl Core<'_> {
         if !self.host.may_lend() {
             return None;
         }
-        let task = self.task()?;
+        let task = self.pending_executor_task()?;
         self.host.lend(task)
     }
 
@@ -72,14 +72,14 @@ impl Core<'_> {
 
     /// Schedules the executor's next task, if it is idle.
     pub(in crate::node) fn schedule_task(&mut self) {
-        let has_entries =
+        let has_unapplied_entries =
             if self.cx.lacks_state { false } else { self.state.executor.track_backlog(&self.cx) };
         self.answer_renewals();
         let is_executor_busy = self.state.executor.kind().is_some();
         if is_executor_busy {
             return;
         }
-        let Some(mut kind) = self.choose_task(has_entries) else { return };
+        let Some(mut kind) = self.choose_task(has_unapplied_entries) else { return };
         if self.halted.is_some() {
             return;
         }
@@ -94,18 +94,18 @@ impl Core<'_> {
     }
 
     /// Chooses the most urgent task. This halts the node if a received snapshot needs a later version.
-    fn choose_task(&mut self, has_entries: bool) -> Option<TaskKind> {
-        let capacity = self.read_only_call_capacity();
+    fn choose_task(&mut self, has_unapplied_entries: bool) -> Option<TaskKind> {
+        let call_count_max = self.read_only_call_capacity();
         if let Some(kind) = self.state.executor.next.take() {
             return Some(kind);
         }
-        if self.may_restore() {
+        if self.prepare_restore() {
             return Some(TaskKind::Restore);
         }
         if self.state.snapshots.is_due(&self.cx) {
             return Some(TaskKind::Freeze);
         }
-        self.state.executor.choose(has_entries, capacity)
+        self.state.executor.choose(has_unapplied_entries, call_count_max)
     }
 
     /// Returns the number of read-only calls that the next task may have. Calls for a database wait instead of being rejected.
@@ -161,11 +161,11 @@ impl Core<'_> {
         raft.applicable_after(self.cx.applied, count, TASK_BYTES_MAX)
     }
 
-    fn task(&self) -> Option<ExecutorTask> {
+    fn pending_executor_task(&self) -> Option<ExecutorTask> {
         Some(match self.state.executor.kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
-                entries: split_at_timers(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
+                entries: keep_first_run(self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX))),
                 watched_after: self.state.waiting_queries.watched_after(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
@@ -253,7 +253,7 @@ impl Core<'_> {
 
 /// Keeps the entries before the first timer, or else the timers at the start. The commands before a slow timer are then answered
 /// before it runs, and its time does not count as theirs.
-fn split_at_timers(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn keep_first_run(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|command| is_timer(command));
     let begins_with_timer = entries.first().is_some_and(is_timer_entry);
     let run_length = entries.iter().take_while(|entry| is_timer_entry(entry) == begins_with_timer).count();

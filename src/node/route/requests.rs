@@ -52,7 +52,7 @@ impl Core<'_> {
     }
 
     /// Serves a client that keeps a copy of the metadata. That copy would be as far behind as this node.
-    fn follow_metadata(&mut self, id: RequestId, after: LogIndex) {
+    fn watch_metadata(&mut self, id: RequestId, after: LogIndex) {
         let Core { cx, state, .. } = self;
         match state.readiness.current_until(cx) {
             None if cx.raft.is_some() => cx.reject_request(id, Rejection::Unconfirmed),
@@ -65,17 +65,17 @@ impl Core<'_> {
 
     /// Serves a request whose sender has the rank for it.
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
-        let state_query = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
+        let query_request = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
         let Core { cx, state, .. } = self;
         match request {
             RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
-            RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, state_query(sender, bytes)),
-            RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, state_query(sender, bytes)),
+            RemoteRequest::Query(bytes) => self.queue_linearizable_read(id, query_request(sender, bytes)),
+            RemoteRequest::QueryStale(bytes) => self.queue_local_read(id, query_request(sender, bytes)),
             RemoteRequest::Metadata if awaits_ring_size(cx) => self.cx.reject_request(id, Rejection::Busy),
             RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
-            RemoteRequest::FollowMetadata { after } => self.follow_metadata(id, after),
+            RemoteRequest::FollowMetadata { after } => self.watch_metadata(id, after),
             RemoteRequest::Explain { node } => state.controller_host.explain(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
@@ -159,8 +159,8 @@ impl Core<'_> {
             Err(rejection) => rejection,
         };
         // Only a command outside a session could be applied twice.
-        let is_repeatable = !matches!(submitted.proposal, Proposal::Command(_));
-        if is_repeatable
+        let is_idempotent = !matches!(submitted.proposal, Proposal::Command(_));
+        if is_idempotent
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
             && self.state.forwards.waiting() < self.cx.config.limits.proposals_max
             && !self.state.leaving.is_closed()
@@ -222,7 +222,7 @@ impl Core<'_> {
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
         }
-        let pending_count = self.state.proposals.in_flight() + self.pending_growth_checks();
+        let pending_count = self.state.proposals.in_flight() + self.pending_growth_check_count();
         let free_slots = limits.proposals_max.saturating_sub(pending_count);
         if !self.state.proposals.fairness.admit(self.cx.now, free_slots, proposal) {
             return Err(Rejection::Busy);
@@ -238,7 +238,7 @@ impl Core<'_> {
     }
 
     /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
-    fn pending_growth_checks(&self) -> usize {
+    fn pending_growth_check_count(&self) -> usize {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
             self.state.executor.waiting().requests
         } else {

@@ -137,7 +137,7 @@ impl Core<'_> {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
                 let length = self.received_snapshot_length();
                 let mut decoded_snapshot = self.cx.jobs.take_restored();
-                if !self.cx.driver.runs_executor && self.may_restore() {
+                if !self.cx.driver.runs_executor && self.prepare_restore() {
                     self.restore_received(decoded_snapshot.as_mut());
                 }
                 self.cx.discard(length, decoded_snapshot);
@@ -182,7 +182,7 @@ impl Core<'_> {
 
     /// Returns whether a saved snapshot of the leader is to be restored now. Drops it if the node has caught up meanwhile,
     /// and halts if it needs a later version.
-    pub(super) fn may_restore(&mut self) -> bool {
+    pub(super) fn prepare_restore(&mut self) -> bool {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = &self.state.snapshots.task else {
             return false;
         };

@@ -52,7 +52,7 @@ impl Core<'_> {
     pub(in crate::node) fn recover(&mut self, durable: Durable) -> Result<(), StartError> {
         let is_only_voter = Core::is_only_voter(&self.cx.config, &durable);
         if durable.standing == formation::FormationState::Damaged {
-            self.cx.gate.begin_with(formation::FormationState::Damaged);
+            self.cx.gate.add_initial_formation_state(formation::FormationState::Damaged);
         }
         let is_member = durable.standing.cluster().is_some();
         if is_member {

@@ -65,8 +65,9 @@ impl Core<'_> {
         if cx.applied < index {
             return state.state_transfer.commit_copy(cx, index);
         }
-        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
-        let has_begun = if is_recent { state.transfers.begin(cx, to) } else { false };
+        let is_snapshot_recent_enough =
+            cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);
+        let has_begun = if is_snapshot_recent_enough { state.transfers.begin(cx, to) } else { false };
         if !has_begun {
             self.want_snapshot();
         }

@@ -87,10 +87,10 @@ impl Core<'_> {
     /// Before each call, the node checks whether any of its parts has something to do. That takes as long as a short
     /// answer, so a call makes more than one.
     pub(in crate::node) fn answer_queued_reads(&mut self) {
-        let bytes_limit = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
+        let batch_end_bytes = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
         for _ in 0..ANSWER_BATCH_MAX {
             let has_answered = self.answer_next();
-            if !has_answered || self.cx.replies.reply_bytes >= bytes_limit {
+            if !has_answered || self.cx.replies.reply_bytes >= batch_end_bytes {
                 return;
             }
         }
@@ -167,9 +167,9 @@ impl Core<'_> {
     }
 
     /// Holds a query that has nothing to report yet. If too many wait, it runs again and is answered.
-    fn hold_query(&mut self, id: RequestId, query: Query, prefix: Bytes) {
+    fn hold_query(&mut self, id: RequestId, query: Query, watched_prefix: Bytes) {
         if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
-            self.state.waiting_queries.hold(self.cx.now, id, query, prefix);
+            self.state.waiting_queries.hold(self.cx.now, id, query, watched_prefix);
         } else {
             // A query that has seen an index is a repetition, which does not wait again.
             self.queue_local_read(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
@@ -209,17 +209,17 @@ impl Core<'_> {
         let context = query.within(self.query_context());
         let reply = match self.host.query(&query.bytes, &context, self.query_services()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
-            QueryOutcome::Waits(prefix) => {
-                return self.hold_query(id, query, prefix);
+            QueryOutcome::Waits(watched_prefix) => {
+                return self.hold_query(id, query, watched_prefix);
             }
             QueryOutcome::Later(frozen_copy) => return self.begin_frozen_query(id, frozen_copy),
-            QueryOutcome::Panicked(panic) => self.reject_panicked(panic.message),
+            QueryOutcome::Panicked(panic) => self.reject_panicked_query(panic.message),
         };
         self.send_answer(id, reply);
     }
 
     /// A query cannot change the state, so its panic fails only the query.
-    fn reject_panicked(&mut self, reason: String) -> Reply {
+    fn reject_panicked_query(&mut self, reason: String) -> Reply {
         self.cx.emit_event(Event::QueryPanicked { reason: reason.clone() });
         self.cx.reject(Rejection::QueryPanicked(reason))
     }
@@ -255,7 +255,7 @@ impl Core<'_> {
                 self.cx.database.record_success(DatabaseReader::Query);
                 Reply::Answer { applied, answer }
             }
-            FrozenOutcome::Panicked(message) => self.reject_panicked(message),
+            FrozenOutcome::Panicked(message) => self.reject_panicked_query(message),
             FrozenOutcome::Failed(reason) => {
                 self.cx.database.record_failure(self.cx.now, DatabaseReader::Query);
                 self.cx.emit_event(Event::QueryFailed { reason });
@@ -266,11 +266,15 @@ impl Core<'_> {
         self.send_answer(id, reply);
     }
 
-    fn entries_reply(&self, from: LogIndex, limit: u32) -> Reply {
-        let limit = to_usize(limit);
+    fn entries_reply(&self, first_index: LogIndex, entry_count_max: u32) -> Reply {
+        let entry_count_max = to_usize(entry_count_max);
         let raft = self.cx.raft.as_ref().expect("the request is not admitted before Raft starts");
         // At least one entry is returned, or a reader would never get past a large one.
-        let entries = raft.committed_entries_within(from, limit, self.cx.config.limits.entries_bytes_max);
+        let entries = raft.committed_entries_within(
+            first_index,
+            entry_count_max,
+            self.cx.config.limits.entries_bytes_max,
+        );
         Reply::Entries(entries)
     }
 
