@@ -63,7 +63,9 @@ impl Request {
         spec: TopicSpec,
         partitions: u32,
     ) -> Result<Request, AssignError> {
-        let assignments = planning::assign(metadata, &spec.name, (0, partitions), spec.replicas)?;
+        let first_partition = 0;
+        let assignments =
+            planning::assign(metadata, &spec.name, (first_partition, partitions), spec.replicas)?;
         Ok(Request::metadata(Command::CreateTopic { spec, assignments }))
     }
 
@@ -98,7 +100,7 @@ impl Request {
     }
 
     /// Creates a request that ends sessions of others. Its sender and its reply are those of
-    /// [`change_policy`](Request::change_policy). A node rejects a request for more than 1,024 as forbidden.
+    /// [`change_policy`](Request::change_policy). A node rejects a request for more than 1,024 sessions as forbidden.
     #[must_use]
     pub fn end_sessions(sessions: Vec<LogIndex>, release: Release) -> Request {
         NodeRequest::EndSessions(Termination { sessions, release }).into()
@@ -115,7 +117,7 @@ impl Reply {
 
     /// Returns the answer of a partition to [`Request::Ask`] or [`Request::delete_records`].
     ///
-    /// A deletion has none if it has taken more than a second. Repeat it then.
+    /// A deletion that has taken more than a second has no answer. Repeat the request in that case.
     #[must_use]
     pub fn partition_answer(&self) -> Option<Result<Answer, PartitionRequestError>> {
         if let Reply::Told(answer) = self {

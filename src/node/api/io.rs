@@ -157,7 +157,7 @@ pub enum Output {
 /// The recipient of a message.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Peer {
-    /// The node with this ID, over a connection that this node has dialed and that leads to it.
+    /// The peer with this ID, over a connection that this node has dialed and at which that peer answers.
     Node(NodeId),
     /// The node at this address, over the connection that the driver dialed there.
     Address(PeerName),
@@ -260,7 +260,7 @@ pub enum Event {
     AddressConflict(AddressConflict),
     /// Some stored records are unreadable. Check the disk.
     ///
-    /// The node keeps running, and fetches them from another replica. While none has them, this is reported every 10 s.
+    /// The node keeps running, and fetches the records from another replica. While no replica has them, this is reported every 10 s.
     RecordsUnreadable {
         /// Error of the disk, with the partition and the offsets.
         #[serde(serialize_with = "payload::text")]
@@ -305,7 +305,7 @@ pub enum Event {
         /// Time since the call began.
         duration: Duration,
     },
-    /// The node's [database](crate::state_machine::Stored) lacks the state, so it begins to fetch that from the leader.
+    /// The node's [database](crate::state_machine::Stored) lacks the state, so the node begins to fetch the state from the leader.
     FetchingState(crate::application::state_machine::StateGap),
     /// The node's database has the state again.
     StateFetched {
@@ -341,7 +341,7 @@ pub enum Event {
     /// See `docs/internals/consensus.md#leader-eligibility`.
     #[non_exhaustive]
     Resigning {
-        /// That voter.
+        /// The voter that is to become the leader.
         to: NodeId,
         /// What is wrong with this node, or `None` if the voter only has a higher priority.
         unfitness: Option<Unfitness>,
@@ -352,7 +352,7 @@ pub enum Event {
         /// Log index of the snapshot.
         at: LogIndex,
     },
-    /// The snapshot is damaged, and could not be saved again. The node tries that after each pass of the scrub.
+    /// The snapshot is damaged, and could not be saved again. The node retries the save after each pass of the scrub.
     #[non_exhaustive]
     SnapshotUnrepaired {
         /// Error of the disk.
@@ -362,21 +362,21 @@ pub enum Event {
     /// The node could not read its database for an audit, a backup or a transfer. It keeps running.
     #[non_exhaustive]
     DatabaseUnreadable {
-        /// What has failed.
+        /// The operation whose read has failed.
         reader: DatabaseReader,
         /// Error of the database.
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node has dropped a reader of its database, which retained too much.
+    /// The node has dropped a reader of its database, because the reader retained too much disk space.
     ///
     /// See `docs/develop/on-disk-state.md#disk-space`.
     #[non_exhaustive]
     ReaderDropped {
-        /// That reader.
+        /// The operation whose read of the database was ended.
         reader: DatabaseReader,
     },
-    /// The survivor of a recovery or a restore was still catching up, so the cluster continues with the rows that it had.
+    /// A forced recovery or a restore used a node whose database was still catching up. The cluster continues with the rows of that database.
     #[non_exhaustive]
     DatabaseAdopted {
         /// Log index of the last change in the database. Later ones are lost.

@@ -174,16 +174,14 @@ impl Message {
     /// Returns the lane in which the transport should send this message.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        let message = match self {
-            Message::Raft(message) => message,
+        match self {
+            Message::Raft(message) => raft_lane(&message.body),
             Message::Forward { .. }
             | Message::Forwards { .. }
             | Message::Forwarded { .. }
-            | Message::Alterations(_) => {
-                return Lane::Log;
-            }
-            Message::Records(_) => return Lane::Records,
-            Message::Transfer(_) => return Lane::Snapshot,
+            | Message::Alterations(_) => Lane::Log,
+            Message::Records(_) => Lane::Records,
+            Message::Transfer(_) => Lane::Snapshot,
             Message::Formation(_)
             | Message::ReadIndex(_)
             | Message::ReadIndexAt { .. }
@@ -191,20 +189,23 @@ impl Message {
             | Message::Notice { .. }
             | Message::Beat(_)
             | Message::Meet { .. }
-            | Message::Dismissed { .. } => return Lane::Control,
-        };
-        match &message.body {
-            raft::Body::Append { .. }
-            | raft::Body::AppendAccepted { .. }
-            | raft::Body::AppendRejected { .. } => Lane::Log,
-            raft::Body::Vote(_)
-            | raft::Body::VoteResponse(_)
-            | raft::Body::PreVote(_)
-            | raft::Body::PreVoteResponse(_)
-            | raft::Body::Heartbeat { .. }
-            | raft::Body::HeartbeatResponse { .. }
-            | raft::Body::TimeoutNow => Lane::Control,
+            | Message::Dismissed { .. } => Lane::Control,
         }
+    }
+}
+
+fn raft_lane(body: &raft::Body) -> Lane {
+    match body {
+        raft::Body::Append { .. } | raft::Body::AppendAccepted { .. } | raft::Body::AppendRejected { .. } => {
+            Lane::Log
+        }
+        raft::Body::Vote(_)
+        | raft::Body::VoteResponse(_)
+        | raft::Body::PreVote(_)
+        | raft::Body::PreVoteResponse(_)
+        | raft::Body::Heartbeat { .. }
+        | raft::Body::HeartbeatResponse { .. }
+        | raft::Body::TimeoutNow => Lane::Control,
     }
 }
 
@@ -254,7 +255,9 @@ pub enum SnapshotMessage {
 impl SnapshotMeta {
     /// Checks that two snapshots hold the same bytes. Their terms may differ.
     pub(in crate::node) fn is_same_state(&self, other: &SnapshotMeta) -> bool {
-        (self.at, self.length, self.checksum) == (other.at, other.length, other.checksum)
+        self.at == other.at
+            && self.length == other.length
+            && self.checksum == other.checksum
             && self.membership == other.membership
     }
 }

@@ -107,13 +107,13 @@ pub enum Problem {
         /// The free space.
         free_bytes: u64,
     },
-    /// The node has paused the transfer of its state, because that does not fit.
+    /// The node has paused the transfer of its state, because the state does not fit on its disk.
     #[error(
         "the state needs at least {missing_bytes} more bytes on the disk of the database, and perhaps far more; add space for twice the leader's rows, or delete data"
     )]
     #[non_exhaustive]
     NoRoomForState {
-        /// The space that it lacks at least.
+        /// Lower bound of the missing disk space.
         missing_bytes: u64,
     },
     /// A read of the node's database has failed.
@@ -122,7 +122,7 @@ pub enum Problem {
     )]
     #[non_exhaustive]
     DatabaseUnreadable {
-        /// What has failed.
+        /// The operation whose read has failed.
         reader: DatabaseReader,
     },
     /// This leader has a quorum only with a voter that is fetching its state.
@@ -131,7 +131,7 @@ pub enum Problem {
     )]
     #[non_exhaustive]
     QuorumAwaitsState {
-        /// That voter.
+        /// The voter that is fetching its state.
         node: NodeId,
     },
 }

@@ -139,11 +139,15 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     }
 }
 
-/// Describes the limit of a command. A client knows only that of a request, and that of a node is usually lower.
+/// Describes the limit that a command exceeds.
+///
+/// A client that rejects a command itself knows only the size limit of a request. The limit of a node is usually lower.
 fn describe_excess(limit: u64) -> String {
-    /// Limits that a client reports: for the command in a request, and for the whole request.
-    const REQUEST_LIMITS: [u64; 2] = [(4096 + 63) * 1024, (4096 + 64) * 1024];
-    if REQUEST_LIMITS.contains(&limit) {
+    /// The size limit of a whole request, as a client reports it.
+    const REQUEST_BYTES_MAX: u64 = 4 * 1024 * 1024 + 64 * 1024;
+    /// The size limit of the command in a request, as a client reports it.
+    const COMMAND_IN_REQUEST_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 1024;
+    if limit == REQUEST_BYTES_MAX || limit == COMMAND_IN_REQUEST_BYTES_MAX {
         let default_limit = crate::node::Limits::default().command_bytes_max;
         return format!(
             "more than fits into a request; the default limit of a node is {default_limit} bytes"

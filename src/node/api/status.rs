@@ -82,7 +82,7 @@ pub enum NotReady {
         "the node's replicas cannot catch up because it is fenced until it is restarted; see `explain node`"
     )]
     Fenced,
-    /// The node runs an earlier version, which halts to be rebuilt if it has damaged records.
+    /// The node has damaged records, and halts so that it can be rebuilt. Only earlier releases report this.
     #[error("the node has damaged records, and is about to be rebuilt from the other nodes")]
     AwaitsRebuild,
     /// A node of a later release reported a reason that this release does not know. The value is its message.
@@ -101,7 +101,7 @@ pub enum NotReady {
         /// This node's [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
         limit: u64,
     },
-    /// The node's [database](crate::state_machine::Stored) lacks the state, so it fetches that from the leader.
+    /// The node's [database](crate::state_machine::Stored) lacks the state, so the node fetches the state from the leader.
     #[error("{gap}, so the node is fetching the state from a leader; it has received {bytes} bytes")]
     FetchingState {
         /// What is wrong with the database now.
@@ -340,7 +340,7 @@ pub enum Halt {
 pub struct StateMachineFailure {
     /// Index of the log entry, or of the snapshot.
     pub index: LogIndex,
-    /// The version of the state machine that was active there.
+    /// The version of the state machine that was active at that index.
     pub version: u16,
     /// Whether the state machine was restoring a snapshot.
     pub is_restoring: bool,

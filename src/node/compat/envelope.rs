@@ -26,31 +26,35 @@ use crate::partition::controller::Repairs;
 use crate::partition::metadata::FactorChange;
 use crate::partition::upkeep::UpkeepResult;
 
+/// The magic prefix of every envelope.
 pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
 /// Length of the mark and the kind byte after it.
 pub(super) const HEADER_LENGTH: usize = MARK.len() + 1;
 
-/// The reply to an exchange.
+// The kind bytes of the table above. `EXCHANGED` is the reply to an exchange.
 pub(super) const EXCHANGED: u8 = 250;
 pub(super) const READ_EXCHANGE: u8 = 251;
 pub(super) const WRITE_EXCHANGE: u8 = 252;
 const WITH_DATA: u8 = 253;
 const VERBATIM: u8 = 255;
 
-/// Everything that travels as a request. The position of a variant is its number on the wire.
+/// Everything that travels in the envelope of a request: requests to the node, inputs of its driver, and results of its jobs.
+///
+/// The position of a variant is its number on the wire. "The data" is the user data that follows the value in an envelope of kind 253.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Tagged {
     Health,
     Snapshot,
     Enroll(EnrollmentRequest),
     SpaceFreed,
+    /// The executor has completed this many entries or calls.
     Executed {
         count: usize,
     },
-    /// The hash of a state and its size.
+    /// The hash and the size of an audited state, or `None` if the audit failed.
     Audited(Option<(u64, StateSize)>),
-    /// A query on a frozen copy has no answer. With data, that is the error of a database.
+    /// A query on a frozen copy has no answer. The data, if any, is the error of the database.
     NoAnswer,
     AwaitApplied(LogIndex),
     /// The data is the next request of a state transfer.
@@ -60,13 +64,13 @@ pub(super) enum Tagged {
     /// The data is the error.
     DatabaseFailed,
     Export(u64, ExportRequest),
-    /// It is also the reply to the client.
+    /// The result of a job for the export with this key. The reply to the client has the same form.
     Exported(u64, ExportResult),
     Upkeep(UpkeepResult),
     ScrubRate(u64),
     Policy,
     ChangePolicy(access::Change),
-    /// It is also an item of forwarded proposals.
+    /// The caller of the following requests, or of the following proposals in a `Forwards` message.
     Sender(Sender),
     /// No longer in use. Release 0.1.3 rejects it.
     Reserved,
@@ -96,8 +100,8 @@ pub(super) struct StateSize {
 impl Tagged {
     /// Returns the value in an envelope without data, unless it is of a later release.
     pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
-        // The kinds from 250 on also begin the long encodings of a variant's number. No bytes may be both, or the server could
-        // count a request as one kind and the node serve it as another.
+        // The codec could also read a byte from 250 on as the start of a variant's number. An envelope must have only one
+        // meaning, or the server could count a request as one kind and the node serve it as another.
         if kind(bytes)? >= EXCHANGED {
             return None;
         }

@@ -14,7 +14,7 @@ use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
-/// The applied index that marks a reply with a denial, so that the audit log need not decode the others, whose index is 0.
+/// Value of the field `applied` in a reply that contains a denial. All other replies have 0, so the audit log need not decode them.
 const HAS_DENIAL: LogIndex = LogIndex::new(1);
 
 fn encode(kind: u8, value: &impl Serialize) -> Bytes {
@@ -60,7 +60,7 @@ impl Request {
         Request::QueryStale { query: encode(kind, exchange) }
     }
 
-    /// Returns an exchange with one question, which waits for a second.
+    /// Returns an exchange with one partition request. The node waits up to one second for its answer.
     #[doc(hidden)]
     #[must_use]
     pub fn exchange_of(
@@ -70,9 +70,11 @@ impl Request {
         question: Question,
     ) -> Request {
         let direction = if question.is_of_producer() { Direction::Write } else { Direction::Read };
+        // The tag only matches an answer to its question.
         let tag = 1;
         let questions = vec![(tag, Addressed { partition, epoch, question })];
-        let exchange = Exchange { session, bytes: 1024 * 1024, wait: Duration::from_secs(1), questions };
+        let reply_bytes_max = 1024 * 1024;
+        let exchange = Exchange { session, bytes: reply_bytes_max, wait: Duration::from_secs(1), questions };
         Request::of_exchange(direction, &exchange)
     }
 

@@ -20,11 +20,11 @@ use crate::node::protocol::message::{Greeting, HashPoll, Sighting};
 use crate::partition::controller::{DiskQuery, DiskReport};
 use crate::partition::replicas::traffic::Restart;
 
-/// Kinds of log entries: a node's entry in the directory, and a control entry.
+// An extension is encoded like a log entry of one of these two kinds.
 const MEMBER_RECORD_ENTRY: u32 = 3;
 const CONTROL_ENTRY: u32 = 6;
 
-/// Kinds of control entries that never enter a log. Number new ones from 64, so that they stay apart from those that do.
+// Kinds of control entries that are only extensions. Number new ones from 64, apart from the kinds that enter a log.
 const INTRODUCTION: u32 = 3;
 const BEHIND: u32 = 7;
 const INITIAL_STATE: u32 = 8;
@@ -43,20 +43,22 @@ const UNREACHED: u32 = 74;
 const DISK_QUERY: u32 = 75;
 const DISK_REPORT: u32 = 76;
 
-/// A message, or a part of one. Mark a field with user data as [`payload`](crate::payload) describes.
+/// A message, or a part of one. [`PeerMessage`](crate::node::protocol::message::PeerMessage) documents the variants that it shares.
+///
+/// Mark a field with user data as [`payload`](crate::payload) describes.
 #[derive(Debug, PartialEq)]
 pub(super) enum Extension {
     Introduction {
         rules: Rules,
         wants_reply: bool,
     },
-    /// Follows an introduction. Releases that do not know it read only the first extension.
+    /// The hash of the sender's initial state, which follows an introduction. Releases that do not know it read only the first extension.
     InitialState(u64),
     Behind,
     Fitness(Fitness),
     Greeting(Box<Greeting>),
     Superseded(Lineage),
-    /// An encoded message can follow it.
+    /// The lineage of the sender. The encoded message that it applies to can follow.
     SenderLineage(Lineage),
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),

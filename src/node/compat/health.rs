@@ -35,10 +35,11 @@ impl Health {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
             let ready = Err::<(), _>(NotReady::NoCluster);
-            let no_text = ();
+            // A reader needs the text only if it does not know the reason.
+            let no_ready_text = ();
             let unreadable_state = None::<LogIndex>;
             return Health::from_fields(
-                &Fields::default().with(&ready).with(&no_text).with(&unreadable_state),
+                &Fields::default().with(&ready).with(&no_ready_text).with(&unreadable_state),
             );
         }
         let (_, fields): (MachineStatus, Fields) = reply.node_answer()?;
@@ -48,8 +49,9 @@ impl Health {
     pub(super) fn to_fields(&self) -> Fields {
         // The readiness and each problem also travel as text, for a reader that does not know their variant.
         let ready_text = self.ready.as_ref().map_err(ToString::to_string);
-        let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
-        let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
+        let problem_with_text =
+            |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
+        let problems: Vec<Fields> = self.problems.iter().map(problem_with_text).collect();
         let fields = Fields::default()
             .with(&self.ready)
             .with(&ready_text)
@@ -73,11 +75,15 @@ impl Health {
         }
     }
 
-    /// The numbers are positions in [`to_fields`](Health::to_fields). Field 1 is the readiness as text.
+    /// Reverses [`to_fields`](Health::to_fields), whose order gives each field its number.
+    ///
+    /// The fields from number 3 on have their default value if the writer is an earlier release.
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
         let ready_from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
-        let decode_problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
+        // A problem has two fields: its value and its text.
+        let decode_problem =
+            |problem: Fields| problem.field(0).or_else(|| problem.field(1).map(Problem::Other));
         let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
         Some(Health {
             ready: fields.field(0).or_else(ready_from_text)?,

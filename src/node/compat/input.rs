@@ -10,7 +10,8 @@ use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
 use crate::node::{Caller, Input, Lineage, Request};
 use crate::partition::upkeep::UpkeepResult;
 
-/// Job numbers in the request IDs of three inputs that are not results of jobs.
+// An input of the driver travels like the result of a job: as a request whose ID contains a job number. These numbers are
+// reserved for three such inputs.
 const UPKEEP_JOB: u64 = u64::MAX;
 const SENDER_JOB: u64 = u64::MAX - 1;
 const PEER_LINEAGE_JOB: u64 = u64::MAX - 2;

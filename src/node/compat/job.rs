@@ -1,7 +1,7 @@
 //! The result of a job travels as a request of the node to itself, so observers and flight recordings see an ordinary input.
 //!
-//! The answer of a query and the message of its panic take the place of a query and of a command, whose bytes a recording
-//! redacts.
+//! The answer of a query travels as a query, and the message of its panic as a command. Both may contain user data, and a
+//! recording redacts the bytes of these two requests.
 
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
     let without_data = |tagged: Tagged| Request::QueryStale { query: envelope::encode(&tagged) };
     let with_data =
         |tagged: Tagged, data: &[u8]| Request::QueryStale { query: tagged.encode_with_data(data) };
-    // The node needs no ID for a job of which only one runs at a time.
+    // These IDs are placeholders. The node needs no ID for a kind of job of which only one runs at a time.
     let executor_job = JobId::new(0);
     let singleton_job = JobId::new(1);
     let (job, request) = match result {
@@ -60,6 +60,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
         }
         JobResult::RepairsFound { job, repairs } => (job, without_data(Tagged::RepairsFound(repairs))),
         JobResult::MetadataEncoded { job, metadata } => {
+            // Empty bytes mean that the job could not run.
             (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
         }
     };

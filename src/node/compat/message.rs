@@ -18,10 +18,11 @@ use crate::raft::{Content, Entry, Membership, Position};
 /// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
 const PROBE_BIT: u64 = 1 << 63;
 
-/// A number that no call has.
+/// A call number that is never assigned. It marks a message or an item that belongs to no call.
 pub(super) const NO_CALL: u64 = 0;
 
-/// Kinds of a [`StateMessage`]. It travels as the chunk of a snapshot at index 0, which does not exist, with its kind as the length.
+// The kinds of a `StateMessage`. Such a message travels as the chunk of a snapshot at index 0, which cannot exist. The length
+// of that snapshot carries the kind, and the offset of the chunk carries the message's number or index.
 const STATE_REQUEST: u64 = 1;
 const STATE_CHUNK: u64 = 2;
 const WANTS_SNAPSHOT: u64 = 3;
@@ -34,7 +35,7 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
         Message::Forwards { term, wanted: items } => {
             PeerMessage::Forwards { term, proposals: attach_senders(items) }
         }
-        // A response to the sender's own call carries extensions.
+        // No node responds to its own call, so this form is free to carry extensions: the messages of later releases.
         Message::Forwarded { call, reply } if call.node == from => {
             decode_extensions(call.boot, &reply).unwrap_or(PeerMessage::Unknown)
         }
@@ -137,6 +138,7 @@ impl Message {
     }
 }
 
+/// Packs extensions into a `Forwarded` message, as one log entry each. Only `ClusterAge` uses the position `at` of these entries.
 fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<Item = Extension>) -> Message {
     let entries =
         extensions.into_iter().map(|extension| Entry { at, content: Content::Command(extension.encode()) });
@@ -152,6 +154,7 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
                 if let Some(Extension::InitialState(hash)) = extension_at(1) { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })
         }
+        // These are only parts of other messages.
         Extension::InitialState(_) | Extension::SenderLineage(_) => return None,
         Extension::Behind => PeerMessage::Behind,
         Extension::EqualAges => PeerMessage::EqualAges,
@@ -203,6 +206,7 @@ fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
         {
             sender = Some(Arc::new(next_sender));
         } else {
+            // The item names its sender in a form that this release cannot decode.
             sender = None;
         }
     }

@@ -1,7 +1,7 @@
 //! Repairs and flow-control probes travel as fetches that cannot exist.
 //!
-//! A release that does not know them refuses such a fetch, and its refusal contains the fetch. That is the echo of a probe,
-//! and the answer of a replica that cannot help with a repair.
+//! A release that does not know them refuses such a fetch, and its refusal contains the fetch. For a probe, that refusal serves as the
+//! echo. For a repair, it means that the replica cannot help.
 
 use crate::base::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use crate::base::time::Instant;
@@ -63,6 +63,7 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
         leader_epoch: REPAIR_EPOCH,
         at: request.offsets.start,
         last_epoch: None,
+        // The end of the range takes the place of the follower's high watermark.
         knows: (request.offsets.end, Offset::default()),
     };
     match message {
@@ -75,7 +76,9 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
     }
 }
 
-/// Returns the released form of a message. That form omits the tombstones of a restart, so a node sends a restart as an extension.
+/// Returns the released form of a message.
+///
+/// That form omits the tombstones of an out-of-range response, so a node sends such a response as an extension.
 pub(super) fn encode_traffic(traffic: Traffic) -> Message {
     let fetch_for = |probe: WindowProbe| Fetch {
         session: probe.session,

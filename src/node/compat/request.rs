@@ -36,7 +36,7 @@ impl From<Request> for RemoteRequest {
 
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
-        // The server and the audit log go by the direction alone, so it must fit the questions.
+        // The server and the audit log look only at the direction, so it must match each partition request in the exchange.
         let is_write = direction == Direction::Write;
         let has_wrong_direction =
             exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer() != is_write);
@@ -63,6 +63,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::VirtualNodes => NodeRequest::VirtualNodes,
         Tagged::Moves => NodeRequest::Moves,
         Tagged::SetFactor(change) => NodeRequest::SetFactor(change),
+        // Only the node's own driver and jobs may send these.
         Tagged::SpaceFreed
         | Tagged::RepairsFound(_)
         | Tagged::Executed { .. }

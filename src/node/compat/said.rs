@@ -1,7 +1,18 @@
 //! The values that a state machine has returned, in a [flight recording](crate::flight).
 //!
-//! A [`Said`] is one such value. It has only three variants, and the call that the replay is making decides what the next one means. [`ResultCapture`] writes them, and
-//! [`Playback`] has the matching method for each.
+//! A [`Said`] is one such value. [`ResultCapture`] records the values, and [`Playback`] returns them in a replay.
+//!
+//! The type is released and has only three variants, so each variant stands for several results. The call that the replay is
+//! making decides what the next value means:
+//!
+//! | Call | `Answer` | `Restored` | `State` |
+//! |---|---|---|---|
+//! | command, deadline | the result | `Err`: the call failed | |
+//! | query | the answer | `Err`: it panicked; `Ok`: it runs on a frozen copy | it waits for a change |
+//! | released queries, hashes, growth | the encoded result | | |
+//! | authorization | | the verdict | |
+//! | restore | | the result | the message of a panic |
+//! | initial state | | | the state |
 
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
@@ -14,7 +25,7 @@ use crate::application::access::Denial;
 use crate::application::state_machine::{Hashes, Replay, RestoreError};
 use crate::node::Said;
 
-/// Copies the values until the recorder takes them.
+/// Keeps a copy of each value until the recorder takes it. The list is `None` until the capture has started.
 #[derive(Debug, Default)]
 pub(in crate::node) struct ResultCapture(RefCell<Option<Vec<Said>>>);
 
@@ -25,9 +36,9 @@ impl ResultCapture {
     }
 
     pub(in crate::node) fn take(&self) -> Vec<Said> {
-        // The next batch of commands has about as many answers.
         let mut recorded = self.0.borrow_mut();
         let Some(values) = &mut *recorded else { return Vec::new() };
+        // The next batch of commands has about as many answers.
         let next_values = Vec::with_capacity(values.len());
         core::mem::replace(values, next_values)
     }
@@ -60,7 +71,7 @@ impl ResultCapture {
 
     /// Records the waiting queries that a change has released. A redacted recording could not match their keys.
     pub(in crate::node) fn released(&self, numbers: &[u64]) {
-        // Without the `Some`, the length of a long list could be mistaken for the kind of another envelope.
+        // The first byte of an envelope's content gives its kind. The `Some` keeps the length of a long list out of that byte.
         self.push(|| Said::Answer(envelope::encode(&Some(numbers))));
     }
 
@@ -75,7 +86,7 @@ impl ResultCapture {
 
     /// Records whether a command makes the state larger.
     pub(in crate::node) fn grows(&self, grows: bool) {
-        // Of a redacted answer, a recording keeps only the length.
+        // The length carries the result (1 for true, 0 for false), because a redacted recording keeps only the length of an answer.
         self.push(|| Said::Answer(if grows { vec![0].into() } else { Bytes::new() }));
     }
 
@@ -106,6 +117,7 @@ impl ResultCapture {
 #[derive(Debug, Default)]
 pub(crate) struct Playback {
     values: RefCell<VecDeque<Said>>,
+    /// Number of calls for which the recording had no value.
     missed: Cell<u64>,
 }
 
@@ -131,10 +143,12 @@ impl Playback {
         }
     }
 
+    /// Returns whether the query ran on a frozen copy, and consumes the value that says so.
     pub(crate) fn is_frozen_query(&self) -> bool {
         self.take_if(|value| *value == Said::Restored(Ok(()))).is_some()
     }
 
+    /// Returns whether the query waited for a change, and consumes the value that says so.
     pub(crate) fn is_waiting_query(&self) -> bool {
         self.take_if(|value| matches!(value, Said::State(_))).is_some()
     }

@@ -16,7 +16,9 @@ const REPORT_LIFETIME_FACTOR: u32 = 4;
 const UNKNOWN_DELAY_FACTOR: u32 = 2;
 
 impl Context {
-    /// Returns the fitness of a member. A member that runs an earlier release shows only that it is behind, or fetches its state.
+    /// Returns a member's fitness to lead.
+    ///
+    /// A member that runs an earlier release does not report it. Its fitness is estimated from whether it is behind or fetches its state.
     pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
         let report = self.reports.peers.get(&node).copied().unwrap_or_default();
         if let Some(FitnessReport { fitness, .. }) = report.fitness {
@@ -37,7 +39,7 @@ impl Context {
         let report_interval = self.config.timing.election_timeout.start;
         let Some(report) = self.reports.peers.get(&node) else { return false };
         let Some(fitness_report) = report.fitness else { return false };
-        // Every report is valid for equally long, so the expiries are as far apart as the arrivals.
+        // This is `arrived_at + report_interval >= now`, with the lifetime of a report added to both sides.
         fitness_report.expires_at + report_interval >= self.report_expiry()
     }
 

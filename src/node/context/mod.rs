@@ -38,7 +38,9 @@ use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
 use crate::raft::{self, Raft, Refusal, Role, Snapshot};
 use crate::swim::Swim;
 
-/// Shared state of a node. In an image, `R` is the image of Raft, and there are no jobs.
+/// Shared state of a node.
+///
+/// The type parameters differ only in an [`Image`](super::Image), the serializable copy of a node: `R` is then the serializable form of Raft, and there are no jobs.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) config: Config,
@@ -54,7 +56,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) cluster_state: ClusterState,
     /// Lineage of the only cluster that this node may join.
     pub(super) expected_lineage: Option<Lineage>,
-    /// Size of the hash ring, if this node bootstraps a cluster and it is not the default.
+    /// Size of the hash ring for a cluster that this node bootstraps. `None` stands for the default size.
     pub(super) virtual_nodes: Option<u32>,
     /// The access policy, including the changes in the log that are not applied yet.
     pub(super) access: LoggedPolicy,
@@ -64,31 +66,35 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) applied: LogIndex,
     /// Bytes of commands applied, and of records written or deleted, since the last snapshot was begun.
     pub(super) applied_bytes: u64,
-    /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied, the
-    /// directory of this leader may be out of date.
+    /// Index of the last entry that may hold an operator's decision about which members vote. Until that entry is applied, the
+    /// member directory of this leader may be out of date.
     pub(super) last_decision_index: LogIndex,
-    /// Time at which this process has bootstrapped the cluster, together with others.
+    /// Time at which this process bootstrapped the cluster, or restarted before the first election. Otherwise `None`.
     pub(super) bootstrapped_at: Option<Instant>,
     /// `None` unless this node leads.
     pub(super) leadership_start: Option<LeadershipStart>,
     /// Last term in which this node was asked to transfer its leadership.
     pub(super) transfer_term: Option<Term>,
     pub(super) driver: DriverCapabilities,
-    /// Whether the state is in a database.
+    /// Whether the state machine keeps its state in a database on disk.
     pub(super) is_on_disk: bool,
     /// Whether the database may lack the state, so that the node must verify or fetch it first.
     pub(super) lacks_state: bool,
     pub(super) database: DatabaseStatus,
     /// Bytes of the state on disk that were sent to other nodes.
     pub(super) state_bytes_sent: u64,
-    /// Next deadline of the state machine.
+    /// Time at which the next timer of the state machine is due, if it has one.
     pub(super) state_machine_deadline: Option<ClusterTime>,
     pub(super) gate: Gate,
+    /// The addresses that this node dials, and the state of each connection.
     pub(super) links: Links,
+    /// What other members have reported about their fitness to lead.
     pub(super) reports: Reports,
+    /// Read-only requests that wait for their turn to be answered.
     pub(super) replies: Replies,
+    /// Work for other threads, and the data that only this work uses.
     pub(super) jobs: J,
-    /// Whether something large waits for a job that frees it.
+    /// Whether a large discarded value waits for a job that frees its memory.
     pub(super) has_garbage: bool,
     pub(super) stats: Stats,
     pub(super) outputs: VecDeque<Output>,
@@ -227,7 +233,7 @@ impl Context {
         self.raft.is_none() && self.expected_lineage.is_some()
     }
 
-    /// Returns the lineage that an encoded message of this node has. Below feature level 7, a member might not decode such a message.
+    /// Returns the lineage to put into outgoing messages. Below feature level 7 there is none, because a member might not decode it.
     pub(super) fn lineage_for_messages(&self) -> Option<Lineage> {
         let includes_lineage =
             self.metadata().feature_level() >= MESSAGE_LINEAGE || self.is_joining_lineage();
@@ -236,7 +242,7 @@ impl Context {
 
     /// Returns whether a node was removed, and no joint change still counts its vote.
     ///
-    /// A node that only a lost log may have added counts as removed, too.
+    /// A node also counts as removed if the entries that may have added it were lost in a forced recovery or a restore.
     pub(super) fn was_removed(&self, node: NodeId) -> bool {
         let is_removed = |membership: &raft::Membership| {
             membership.removed().contains(&node) && !membership.contains(node)
@@ -244,7 +250,7 @@ impl Context {
         self.membership().is_some_and(is_removed) || self.may_be_assigned_in_lost_log(node)
     }
 
-    /// Checks whether a log that a recovery or restore has lost may have assigned this ID.
+    /// Checks whether this node ID may have been assigned by log entries that a forced recovery or a restore has lost.
     pub(super) fn may_be_assigned_in_lost_log(&self, node: NodeId) -> bool {
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
         let is_in_assigned_range = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
@@ -324,11 +330,12 @@ impl Context {
         let entry = Proposal::Metadata(Box::new(command)).seal(self.cluster_time());
         // The controller's own commands are never this large, but the changes that a peer proposes may be.
         if entry.len() <= self.config.limits.command_bytes_max {
+            // A note is an internal entry, for which no client waits.
             self.handle_raft(raft::Input::Note(entry));
         }
     }
 
-    /// Counts work towards the budget of this step, beyond the one unit that each entry costs.
+    /// Counts extra work towards the budget of this step. One unit is the work of applying an ordinary entry.
     pub(super) fn count_work(&mut self, work: usize) {
         if let Some(raft) = &mut self.raft {
             raft.note_work(work);

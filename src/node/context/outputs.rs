@@ -12,9 +12,9 @@ use crate::node::{CallId, Event, Notice, Output, Peer, Rejection, Reply};
 use crate::partition::metadata::Refusal;
 use crate::raft::{self, Position};
 
-/// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
+/// A write counts as stalled if it is not confirmed within this many longest election timeouts.
 const STALL_FACTOR: u32 = 4;
-/// Maximum length of a state that the node joins, decodes or frees itself, in chunks of a snapshot transfer.
+/// Maximum length of a state that the node assembles, decodes or frees without a job, in multiples of `snapshot_part_bytes`.
 const CHUNKS_PER_STEP: u64 = 4;
 
 impl Context {
@@ -48,6 +48,7 @@ impl Context {
         self.outputs.push_back(Output::Send { to, message: outbound.message });
     }
 
+    /// Responds to the announcement of the node and disk that `to` and `token` identify.
     pub(in crate::node) fn notify(&mut self, to: NodeId, token: Token, notice: Notice) {
         self.send_to(to, PeerMessage::Notice { to, token: Some(token), notice });
     }
@@ -111,6 +112,7 @@ impl Context {
         self.reply(id, reply);
     }
 
+    /// Counts a rejection and returns its reply, without sending it.
     pub(in crate::node) fn reject(&mut self, rejection: Rejection) -> Reply {
         self.stats.rejected += 1;
         Reply::Rejected(compat::rejection::encode(rejection, self.metadata().feature_level()))
@@ -140,6 +142,7 @@ impl Context {
         unapplied_indexes.contains(&topic.value())
     }
 
+    /// Counts a command whose outcome is unknown and returns its reply, without sending it.
     pub(in crate::node) fn unknown_outcome(&mut self) -> Reply {
         self.stats.unknown += 1;
         Reply::Unknown
@@ -151,7 +154,7 @@ impl Context {
         length.try_into().unwrap_or(u64::MAX) > step_bytes_max
     }
 
-    /// Drops something of about this length: at once, or in a job if it is large.
+    /// Drops a value of about `length` bytes: at once, or in a job if it is large.
     pub(in crate::node) fn discard(&mut self, length: impl TryInto<u64>, value: impl Send + 'static) {
         if self.is_large(length) {
             self.has_garbage = true;

@@ -75,7 +75,7 @@ impl Context {
 
     fn best_address(&self, node: NodeId) -> Option<PeerName> {
         let directory_address = self.member_record(node).map(|record| &record.address);
-        // The lowest rank wins: prefer this cluster, then the address in the directory, then an address that is not a seed.
+        // The lowest key wins, and `false` sorts first: prefer this cluster, then the address in the directory, then an address that is not a seed.
         let sort_key = |address: &&PeerName| {
             let is_other_cluster = self.links.is_foreign(address);
             let is_not_in_directory = Some(*address) != directory_address;
@@ -112,7 +112,7 @@ impl Context {
         self.links.update(addresses, &mut self.outputs);
     }
 
-    /// Returns the addresses that this node dials for other reasons than to find former members.
+    /// Returns the addresses of members, seeds and temporary peers. After a forced recovery, the node also dials former members, which are not included.
     pub(in crate::node) fn needed_addresses(&self) -> BTreeSet<PeerName> {
         let mut addresses: BTreeSet<PeerName> = self.links.temporary_addresses().cloned().collect();
         addresses.extend(self.other_members().flat_map(|node| self.addresses_of_member(node)));
@@ -156,7 +156,7 @@ impl Context {
         self.is_member(self.config.id) && has_other_members && self.other_members().all(is_connected)
     }
 
-    /// Returns the addresses of unreached members and temporary peers at which a node answers that is not listed there.
+    /// Returns the addresses at which a wrong node answers, while the member or temporary peer that belongs there is not connected.
     fn misdirected_addresses(&self) -> BTreeSet<PeerName> {
         let member_addresses =
             self.other_members().filter_map(|member| self.misdirected_member_address(member));
@@ -175,7 +175,7 @@ impl Context {
         if self.may_answer_for(answering_node, member, address) {
             return None;
         }
-        // A temporary peer may be a node of another cluster with the member's ID.
+        // A connection to a temporary peer does not count: it may lead to a node of another cluster with the member's ID.
         let temporary_address = self.links.temporary_address(member);
         let is_connected_elsewhere = self
             .links
@@ -184,7 +184,7 @@ impl Context {
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 
-    /// Returns whether it is right that another node answers at the address of a member: it replaces the member, or owns the address.
+    /// Returns whether `answering_node` may answer at the address of `member`, because it replaces the member or owns the address.
     fn may_answer_for(&self, answering_node: NodeId, member: NodeId, address: &PeerName) -> bool {
         if self.links.is_foreign(address) {
             return false;
@@ -218,7 +218,7 @@ impl Context {
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 
-    /// Dials a node that has sent its address, unless it is connected already or there are too many.
+    /// Dials a node that has sent its address, unless it is connected already or there are too many temporary peers.
     pub(in crate::node) fn add_temporary_peer(&mut self, node: NodeId, address: &PeerName) {
         let was_added = self.links.add_temporary_peer(node, address, self.now);
         if was_added {

@@ -56,7 +56,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Message, Peer, WriteBatch};
-use crate::base::id::{BootId, WriteId};
+use crate::base::id::{BootId, LogIndex, NodeId, Term, WriteId};
 use crate::base::time::Instant;
 use crate::formation;
 use crate::partition::log::Change;
@@ -77,7 +77,7 @@ pub(super) struct Released {
     pub(super) ready: Option<ReadyNumber>,
     /// Whether a formation state was in the batch.
     pub(super) has_formation_state: bool,
-    /// Whether a record that names a snapshot was in the batch.
+    /// Whether the batch referred to a new snapshot.
     pub(super) has_snapshot: bool,
     /// Messages that depended on the batch.
     pub(super) outbound_messages: Vec<OutboundMessage>,
@@ -85,7 +85,7 @@ pub(super) struct Released {
     pub(super) marks: Marks,
 }
 
-/// Everything that waits for one batch.
+/// Everything but messages that waits for one batch. Once the batch is durable, the fields move to [`Released`], which explains them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Dependents {
     id: WriteId,
@@ -120,12 +120,13 @@ pub(super) struct Gate {
     last_durable_batch: Option<WriteId>,
     /// Number of the last durable `Ready`.
     last_durable_ready: ReadyNumber,
+    /// Messages that wait for a batch, in the order in which they were sent.
     held: VecDeque<HeldMessage>,
     /// Time at which the write in flight was passed to the driver.
     pub(super) write_started_at: Option<Instant>,
     /// Last entry of the Raft log, including the open batch.
     pub(super) log_end: Position,
-    /// ID of the batch that a node which has halted still waits for.
+    /// ID of the batch that stores why the node has halted. `None` unless the node has such a batch to write.
     final_batch: Option<WriteId>,
 }
 
@@ -169,6 +170,7 @@ impl Gate {
         if self.must_write {
             self.open_dependents.ready = Some(ready_number);
         } else if let Some(in_flight) = &mut self.in_flight {
+            // This `Ready` needs no sync, so it counts as durable together with the earlier ones.
             in_flight.ready = Some(ready_number);
         } else {
             self.last_durable_ready = ready_number;
@@ -214,7 +216,7 @@ impl Gate {
         self.must_write = true;
     }
 
-    /// Ends the log with a mark. The open batch is the last one of this process.
+    /// Appends a last entry, whose command `mark` stores why the node halts. The open batch is the last one of this process.
     pub(super) fn append_final_mark(&mut self, mark: Bytes) {
         let at = Position { index: self.log_end.index.next(), ..self.log_end };
         self.open_batch.entries.push(Entry::of_command(at, mark));
@@ -263,7 +265,7 @@ impl Gate {
 
     /// Returns a message that may leave at once, or holds it until the last hard state is durable.
     ///
-    /// Other messages never wait for a commit index, which is otherwise written only together with something else.
+    /// This forces a write. Without it, a new commit index would wait until the batch must be written for another reason.
     pub(super) fn send_when_commit_is_durable(
         &mut self,
         outbound: OutboundMessage,
@@ -346,26 +348,37 @@ impl Gate {
 /// A follower receives several appends while its disk writes. The leader needs only the last acknowledgement, and would
 /// otherwise handle each of them in a step of its own.
 fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>) -> Vec<OutboundMessage> {
-    // The recipient and term of the next acknowledgement that is kept, and the index that it acknowledges.
-    let mut next_acknowledgement = None;
+    // The loop runs backwards, so this is the nearest acknowledgement that is sent after the current message.
+    let mut later_acknowledgement: Option<Acknowledgement> = None;
     let mut kept_messages: Vec<OutboundMessage> = Vec::new();
     for outbound in messages.rev() {
         if let Message::Raft(message) = &outbound.message
             && let Body::AppendAccepted { index, .. } = message.body
         {
-            let recipient_and_term = (message.to, message.term);
-            if let Some((next_recipient_and_term, next_index)) = next_acknowledgement
-                && next_recipient_and_term == recipient_and_term
-                && index <= next_index
-            {
+            let acknowledgement = Acknowledgement { leader: message.to, term: message.term, index };
+            if later_acknowledgement.is_some_and(|later| later.supersedes(acknowledgement)) {
                 continue;
             }
-            next_acknowledgement = Some((recipient_and_term, index));
+            later_acknowledgement = Some(acknowledgement);
         }
         kept_messages.push(outbound);
     }
     kept_messages.reverse();
     kept_messages
+}
+
+/// A follower's acknowledgement of the entries up to an index.
+#[derive(Clone, Copy)]
+struct Acknowledgement {
+    leader: NodeId,
+    term: Term,
+    index: LogIndex,
+}
+
+impl Acknowledgement {
+    fn supersedes(self, earlier: Acknowledgement) -> bool {
+        self.leader == earlier.leader && self.term == earlier.term && self.index >= earlier.index
+    }
 }
 
 /// Builds the first durable Raft state of a new cluster. All initial members share it.

@@ -6,8 +6,10 @@
 //!   dials, lineage, wall clock, free space, maintenance ─► the node's outputs ─► policy, jobs, upkeep ─► Settled ─► the state machine's job, violated duties ─► Stop
 //! ```
 //!
-//! The requests for a reading come first, so that a driver that responds at once does not interrupt the node's outputs, which
-//! a flight recording could not replay. The state machine's next job begins only after `Settled`, so that an observer can
+//! The requests for the wall clock and the free space come first, so that a driver that responds at once does not interrupt
+//! the node's outputs. A flight recording could not replay such an interruption.
+//!
+//! The state machine's next job begins only after `Settled`, so that an observer can
 //! look at it between two jobs.
 
 use core::time::Duration;
@@ -37,21 +39,21 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time by which a graceful shutdown is extended while callers wait for committed commands.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What the driver has been asked to do, beside the outputs of the node itself.
+/// Translates the inputs and outputs of a node for its driver, and schedules the driver's other duties.
 #[derive(Debug)]
 pub(super) struct DriverAdapter {
     phase: Phase,
     /// Configured peers for which there was no `Dial` yet.
     undialed_peers: Vec<PeerName>,
-    /// Revision of the last policy that was returned.
+    /// Revision of the last access policy that the driver was given.
     reported_policy_revision: Option<u64>,
     is_lineage_reported: bool,
     next_wall_clock_read_at: Instant,
     next_space_check_at: Instant,
     maintenance: MaintenanceSchedule,
-    /// Number of store tasks so far, apart from reads.
+    /// Number of store tasks so far, apart from reads. It lets a task detect that it runs out of order.
     issued_non_read_count: u64,
-    /// Whether the store has detached a saver, so that saving a snapshot is a job.
+    /// Whether the store has provided a [`SnapshotSaver`](super::storage::SnapshotSaver), so that a job saves each snapshot.
     has_saver: bool,
     watchdog: Watchdog,
     /// Start of the graceful shutdown for which there was no `Stop` yet.
@@ -102,6 +104,7 @@ impl DriverAdapter {
         let incoming = match input.content {
             Content::Authenticated(incoming) => incoming,
             Content::Input(input) => compat::input::decode(input, node.cx.config.id),
+            // The task has ended without a result for the node.
             Content::None => return,
         };
         self.phase = Phase::Preamble;
@@ -135,7 +138,7 @@ impl DriverAdapter {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern only the node")]
     fn on_local_input(&mut self, now: Instant, input: &LocalInput) {
         match input {
-            LocalInput::Leave => _ = self.shutdown_started_at.get_or_insert(now),
+            LocalInput::Leave if self.shutdown_started_at.is_none() => self.shutdown_started_at = Some(now),
             LocalInput::Link { name, .. } => self.watchdog.check_link(name),
             LocalInput::WallClock(_) => self.watchdog.on_wall_clock(),
             _ => {}
@@ -151,13 +154,14 @@ impl DriverAdapter {
         if node.halted().is_some() {
             return None;
         }
-        let other_deadlines = [
+        let deadlines = [
+            Some(self.next_wall_clock_read_at),
             node.next_deadline(),
-            self.next_space_check_at(node),
+            self.space_check_deadline(node),
             self.maintenance.deadline(),
             self.shutdown_deadline(node),
         ];
-        Some(other_deadlines.into_iter().flatten().fold(self.next_wall_clock_read_at, Instant::min))
+        deadlines.into_iter().flatten().min()
     }
 
     pub(super) fn poll(
@@ -223,7 +227,7 @@ impl DriverAdapter {
             self.watchdog.on_wall_clock_requested();
             return Some(NodeOutput::ReadWallClock);
         }
-        if self.next_space_check_at(node).is_some_and(|deadline| deadline <= now) {
+        if self.space_check_deadline(node).is_some_and(|deadline| deadline <= now) {
             self.next_space_check_at = now + SPACE_CHECK_INTERVAL;
             return Some(self.store_output(StoreOperation::CheckFreeSpace));
         }
@@ -267,7 +271,8 @@ impl DriverAdapter {
             }
             Output::SaveSnapshot(snapshot) => self.store_output(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
-                let job = node.cx.jobs.waiting.take().expect("one snapshot job waits for each announcement");
+                let job =
+                    node.cx.jobs.waiting.take().expect("one snapshot job waits for each `BuildSnapshot`");
                 NodeOutput::Job(self.issue_job(JobWork::BuildSnapshot(job)))
             }
             Output::Send { to, message } => {
@@ -316,7 +321,8 @@ impl DriverAdapter {
         Some(NodeOutput::Stop(Ok(())))
     }
 
-    fn next_space_check_at(&self, node: &Core<'_>) -> Option<Instant> {
+    /// Returns when to check for free space next, or `None` unless the disk is full.
+    fn space_check_deadline(&self, node: &Core<'_>) -> Option<Instant> {
         node.accepts_only_deletions().then_some(self.next_space_check_at)
     }
 

@@ -79,7 +79,7 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.cluster_state.rules()
     }
 
-    /// Returns whether the node ignores appends, because its database is not known to have the state.
+    /// Returns whether the node ignores Raft appends, because its database is not known to have the state machine's state.
     #[must_use]
     pub fn lacks_state(&self) -> bool {
         self.core.cx.lacks_state
@@ -139,7 +139,9 @@ impl<S: StateMachine> Node<S> {
         self.core.cx.cluster_state.lineage()
     }
 
-    /// Returns the lineage once a restart would keep it. After a forced recovery, each start draws one until its first write is durable.
+    /// Returns the lineage once a restart would keep it.
+    ///
+    /// After a forced recovery, each start draws a new lineage, until the first write of one of them is durable.
     #[cfg(feature = "quic-base")]
     pub(crate) fn durable_lineage(&self) -> Option<crate::node::Lineage> {
         if self.core.cx.gate.is_boot_durable() { self.lineage() } else { None }
@@ -227,12 +229,12 @@ impl<S> Node<S> {
         (self.core.cx.access.revision, self.core.cx.cluster_state.policy())
     }
 
-    /// Makes a pause restart the wait before a bootstrap, as [`NodeMachine`](crate::node::NodeMachine) does.
+    /// Restarts the wait before a bootstrap whenever the process has been paused, as [`NodeMachine`](crate::node::NodeMachine) does.
     pub(crate) fn detect_pauses(&mut self) {
         self.core.cx.formation.detect_pauses();
     }
 
-    /// Makes queries wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
+    /// Allows queries to wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
     pub(crate) fn hold_queries(&mut self) {
         self.core.cx.driver.allows_waiting_queries = true;
     }

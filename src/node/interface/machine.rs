@@ -178,7 +178,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Ends the node, and returns the last task for its store. Run it after all others, and drop its result.
     ///
     /// The task closes the store cleanly, which makes the next start faster. Durability does not depend on it. Until the node
-    /// is finished or dropped, it has the [saver](crate::node::Storage::detach_saver) of the store, and with that its lock.
+    /// is finished or dropped, it holds the [saver](crate::node::Storage::detach_saver) of the store, which keeps the store locked.
     pub fn finish(mut self) -> StoreTask {
         self.adapter.issue_task(StoreOperation::Finish)
     }
@@ -219,15 +219,17 @@ impl<S: StateMachine> NodeMachine<S> {
         self.node.core.cx.config.id
     }
 
-    /// Like `poll`, but first shows `observe` the output as observers and flight recordings know it, if it has such a form.
+    /// Like `poll`, but if the output stems from an [`Output`] of the node, first passes that to `observe`, for observers and flight recordings.
     pub fn poll_observed(&mut self, mut observe: impl FnMut(&Output)) -> Option<NodeOutput> {
         self.adapter.poll(self.node.core_mut(), &mut observe)
     }
 
-    /// Replaces the node by a copy from its image, for the checker of images. No job may have the state machine.
+    /// Replaces the node by a copy that was restored from its [`Image`](crate::node::Image), so that the simulator can check images.
+    ///
+    /// No job may hold the state machine at this time.
     #[doc(hidden)]
     pub fn replace_node(&mut self, mut copy: Node<S>) {
-        // Only jobs read this data, so no image has it.
+        // Only jobs read the data of running exports, so an image does not contain it.
         copy.core_mut().cx.jobs.exports = core::mem::take(&mut self.node.core_mut().cx.jobs.exports);
         self.node = copy;
         self.node.offload_locally();

@@ -31,7 +31,7 @@ pub(crate) enum StoreOperation {
         id: ReadId,
         read: Read,
     },
-    /// Only until the node knows that the store has a saver. It is a job from then on.
+    /// Saves a snapshot. Once the node knows that the store has a saver, it uses a job instead.
     Save(Snapshot),
     Upkeep(Upkeep),
     /// Checks whether a full disk has free space again.
@@ -86,7 +86,9 @@ impl StoreTask {
         NodeInput::result(self.receipt, input)
     }
 
-    /// Calls the store. An error that is not final becomes the input.
+    /// Calls the store, and returns the input for the node, if there is one. Only an error that halts the node is returned as `Err`.
+    ///
+    /// Sets `is_tidy` if the operation shows whether the store needs maintenance.
     fn perform(
         &self,
         storage: &mut dyn Storage,
@@ -115,8 +117,9 @@ impl StoreTask {
             }
             StoreOperation::CheckFreeSpace => {
                 let has_free_space = storage.regains_room();
-                // The time only goes into the ID of the input.
-                has_free_space.then(|| compat::input::room_is_back(origin.node, Instant::ORIGIN))
+                // The time only goes into the request ID of the input, so any value will do.
+                let any_time = Instant::ORIGIN;
+                has_free_space.then(|| compat::input::room_is_back(origin.node, any_time))
             }
             StoreOperation::Tidy => {
                 let has_more_work = storage.tidy()?;
@@ -127,9 +130,9 @@ impl StoreTask {
         })
     }
 
-    /// Opens the task for a [`Disk`](crate::driver::Disk), which reports a result as an [`Input`] and does its own maintenance.
+    /// Unpacks the task for a [`Disk`](crate::driver::Disk), which reports a result as an [`Input`] and does its own maintenance.
     ///
-    /// The returned input tells the node not to wait for another one.
+    /// The returned input is the receipt: it tells the node that the task itself will deliver no result.
     #[cfg(feature = "driver-core")]
     pub(crate) fn open_for_disk(mut self) -> (StoreOperation, NodeInput) {
         self.receipt.task_report.is_tidy = Some(true);

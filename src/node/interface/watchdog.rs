@@ -11,7 +11,9 @@ use crate::base::sorted_map::SortedMap;
 use crate::node::Event;
 use crate::node::compat::ids::is_reserved;
 
-/// Number of readings of the wall clock, 10 s apart, after which a result is overdue. A pause counts as only one.
+/// Number of checks after which a result is overdue.
+///
+/// The watchdog checks whenever the node requests the wall clock, every 10 s. So a long pause of the process counts as only one check.
 const OVERDUE_AFTER_CHECKS: u8 = 4;
 
 /// A duty, with its number in the guide.
@@ -37,22 +39,24 @@ impl Duty {
 /// A task or a job without a result.
 #[derive(Debug)]
 struct OutstandingWork {
+    /// Number of its receipt.
     number: u64,
     kind: WorkKind,
-    /// Consecutive readings of the wall clock at which the driver ran nothing of this kind.
+    /// Consecutive checks at which the driver ran nothing of this kind.
     idle_check_count: u8,
 }
 
 #[derive(Debug)]
 pub(super) struct Watchdog {
+    /// Identifies this start of the node in each receipt.
     origin: Arc<Origin>,
     last_receipt_number: u64,
-    /// In the order of their numbers.
+    /// The tasks and jobs without a result, in the order of their receipt numbers.
     outstanding_work: VecDeque<OutstandingWork>,
     /// Number of requests for the wall clock since the driver last reported it.
     unanswered_clock_requests: u8,
     pending_requests: SortedMap<RequestId, ()>,
-    /// Addresses stay after a `HangUp`, because the driver may have queued their state before.
+    /// Every address that the node has dialed. One stays after its `HangUp`, because the driver may have queued a link state for it before.
     dialed_addresses: BTreeSet<PeerName>,
     violated_duties: Vec<Duty>,
     violation_events: VecDeque<Event>,
@@ -92,7 +96,7 @@ impl Watchdog {
         Arc::ptr_eq(&receipt.origin, &self.origin)
     }
 
-    /// Records a result. Returns `false` if it is that of another node, or of an earlier start.
+    /// Records a result. Returns `false` if it belongs to another node, or to an earlier start of this node.
     pub(super) fn accept_result(&mut self, receipt: &Receipt) -> bool {
         if !self.has_issued(receipt) {
             let node = receipt.origin.node;

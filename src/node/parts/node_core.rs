@@ -20,10 +20,14 @@ pub(in crate::node) type Core<'a> = CoreWith<dyn Slot + 'a>;
 /// A node with the slot `T` for its state machine.
 pub(in crate::node) struct CoreWith<T: ?Sized> {
     pub(in crate::node) cx: Context,
+    /// The parts of the node.
     pub(in crate::node) state: State,
+    /// Why the node has halted, or `None` while it runs.
     pub(in crate::node) halted: Option<Halt>,
     /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
     pub(in crate::node) first_election: Option<Duration>,
+    /// The state machine, and the code that calls it.
+    ///
     /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
     pub(in crate::node) host: Host<T>,
 }
@@ -56,7 +60,7 @@ impl Core<'_> {
         }
         // Changes of the access policy have a limit of their own.
         let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
-        // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
+        // One membership change may exceed the limit within a batch of inputs, because it counts only once it is appended.
         assert!(
             in_flight.saturating_sub(1) <= self.cx.config.limits.proposals_max,
             "{in_flight} proposals are under way"
@@ -97,7 +101,7 @@ impl Core<'_> {
         self.cx.now = now;
     }
 
-    /// Starts a new step: the budgets of work per step are full again.
+    /// Begins a *turn*, also called a step: the work for one input or timeout. Each turn has full budgets of work.
     fn begin_turn(&mut self) {
         self.cx.replies.begin_turn();
         self.state.for_each_part(|part| part.begin_turn(&mut self.cx));
@@ -109,7 +113,7 @@ impl Core<'_> {
     /// Handles one input.
     pub(in crate::node) fn step(&mut self, now: Instant, incoming: Incoming) {
         self.advance_clock(now);
-        // These inputs only describe the following ones, so they begin no step, and a halted node takes them, too.
+        // These inputs only identify the sender of later inputs. So they begin no turn, and a halted node handles them, too.
         if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
             return self.handle_local(input);
         }
@@ -121,8 +125,8 @@ impl Core<'_> {
             }
             return;
         }
-        // The driver reports an unreachable node while it carries out the outputs of a step. With new budgets for each
-        // report, the step would go on until nothing is left to send.
+        // The driver reports an unreachable node while it carries out the outputs of a turn. With new budgets for each
+        // report, the turn would go on until nothing is left to send.
         if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }
@@ -178,6 +182,7 @@ impl Core<'_> {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });
         }
+        // Each of the three stages runs only if the earlier ones have produced no output.
         if self.may_produce_more() {
             self.route();
         }
@@ -196,7 +201,7 @@ impl Core<'_> {
         self.cx.outputs.is_empty() && self.halted.is_none()
     }
 
-    /// Takes the next background job that does not need the state machine.
+    /// Takes the next background job that does not need the state machine. The first call shows that the driver runs such jobs.
     pub(in crate::node) fn take_work(&mut self) -> Option<Work> {
         self.cx.driver.runs_jobs = true;
         self.cx

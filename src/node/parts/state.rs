@@ -46,38 +46,56 @@ use crate::raft::Entry;
 /// State of all parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct State {
+    /// Cluster time.
     pub(in crate::node) time_keeper: TimeKeeper,
     pub(in crate::node) proposals: Proposals,
+    /// Reads that wait for a read index, or for it to be applied.
     pub(in crate::node) reads: Reads,
     pub(in crate::node) waiting_queries: WaitingQueries,
+    /// Proposals that are forwarded to the leader.
     pub(in crate::node) forwards: Forwards,
+    /// Snapshot transfers, in both directions.
     pub(in crate::node) transfers: Transfers,
     pub(in crate::node) join: JoinState,
     pub(in crate::node) other_clusters: OtherClusters,
+    /// The lineages of peers.
     pub(in crate::node) lineages: Lineages,
+    /// What the members know about a later generation of the cluster.
     pub(in crate::node) sightings: Sightings,
     pub(in crate::node) member_tracker: MemberTracker,
     pub(in crate::node) gossip: GossipState,
+    /// Heartbeats to the controller.
     pub(in crate::node) heartbeat: HeartbeatTimer,
     pub(in crate::node) controller_host: ControllerHost,
     pub(in crate::node) metadata_watchers: MetadataWatchers,
     pub(in crate::node) lease_timer: LeaseTimer,
+    /// The registrations that raising the feature level needs.
     pub(in crate::node) registrations: Registrations,
+    /// The state machine versions that the binary of each node supports.
     pub(in crate::node) binary_versions: BinaryVersions,
+    /// Comparison of the state machine's hashes with the leader's.
     pub(in crate::node) comparison: Comparison,
+    /// Hashing of a large state in the background.
     pub(in crate::node) audits: Audits,
+    /// The vote on which node has diverged.
     pub(in crate::node) verdict: Verdict,
     pub(in crate::node) executor: Executor,
     pub(in crate::node) snapshots: Snapshots,
+    /// Transfer of a state that is kept in a database.
     pub(in crate::node) state_transfer: StateTransfer,
+    /// Exports of the state for backups.
     pub(in crate::node) exports: Exports,
     pub(in crate::node) replica_host: ReplicaHost,
+    /// Scrub and repair of records.
     pub(in crate::node) repair: Repair,
     pub(in crate::node) space: DiskSpace,
     pub(in crate::node) metadata_cache: MetadataCache,
     pub(in crate::node) readiness: Readiness,
+    /// Lasting problems.
     pub(in crate::node) diagnosis: Diagnosis,
+    /// Fitness to lead, and resigning in favor of a fitter voter.
     pub(in crate::node) leadership: Leadership,
+    /// Graceful shutdown.
     pub(in crate::node) leaving: Leaving,
 }
 

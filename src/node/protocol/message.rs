@@ -65,7 +65,7 @@ pub(crate) enum PeerMessage {
     },
     Notice {
         to: NodeId,
-        /// The disk that it is for, if it responds to an announcement.
+        /// The disk token from the announcement, or `None` if the notice responds to no announcement.
         token: Option<Token>,
         notice: Notice,
     },
@@ -84,16 +84,17 @@ pub(crate) enum PeerMessage {
     /// Asks a node for the space on its disk, and for the sizes of partitions.
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
+    /// A message between the replicas of partitions.
     Replicas(Traffic),
     Repair(RepairMessage),
     Introduction(Introduction),
-    /// Tells the leader that the sender's state machine is behind.
+    /// Tells the leader that the sender's state machine lags behind the commit index.
     Behind,
     /// Tells the leader, or another voter, how well the sender would lead.
     Fitness(Fitness),
-    /// Follows the fitness of a node whose disk is full: the length of the longest command that it has space for, if limited.
+    /// The length of the longest command that the sender's full disk has space for, or `None` for no limit. It follows a `Fitness`.
     CommandLimit(Option<u64>),
-    /// The members that do not answer the sender. A leader tells its voters if there are any, and they respond with theirs.
+    /// The members that do not answer the sender. A leader sends its set to the voters unless it is empty, and each voter responds with its own set.
     Unreached(BTreeSet<NodeId>),
     HashPoll(HashPoll),
     /// Tells a follower that this node leads an older cluster of the same name.
@@ -105,13 +106,14 @@ pub(crate) enum PeerMessage {
     /// Tells a node of another cluster for how long the sender's cluster has had a leader.
     ClusterAge {
         time: ClusterTime,
-        /// The sender's entry in the directory, and its applied index and term.
+        /// The sender's member record.
         listing: Listing,
+        /// The sender's applied index and term.
         applied: Position,
     },
-    /// Tells the leader of another cluster that the ages count as equal, so that the initial voters decide.
+    /// Tells the leader of another cluster that both clusters count as equally old, so their sets of initial voters break the tie.
     EqualAges,
-    /// Names the lineage of the sender on a link, or answers that.
+    /// The request or the response of the handshake in which two connected nodes exchange their lineages.
     Greeting(Box<Greeting>),
     Sighting(Box<Sighting>),
     /// Tells a member that the sender stops, because it has learned of this later generation.
@@ -138,11 +140,12 @@ impl PeerMessage {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Greeting {
     pub(crate) lineage: Lineage,
+    /// How the sender's generation of the cluster began.
     pub(crate) origin: Origin,
     pub(crate) initial_voters: Option<formation::VoterSet>,
     /// The address of the sender.
     pub(crate) address: PeerName,
-    /// The address to which the greeting was sent. An answer repeats it, which shows who listens there.
+    /// The address to which the greeting was sent. The response repeats it, which shows which node listens there.
     pub(crate) dialed: PeerName,
     pub(crate) is_response: bool,
     /// Whether the sender's cluster has a member with the ID of the recipient.
@@ -175,6 +178,7 @@ pub(crate) enum StateMessage {
 pub(crate) struct HashPoll {
     /// The oldest and the latest version that its binary supports.
     pub(crate) versions: (u16, u16),
+    /// The hashes, each with the log index at which they were computed.
     pub(crate) hashes: Vec<(LogIndex, Hashes)>,
     /// Whether a quorum contradicts the sender's hashes.
     pub(crate) is_outvoted: bool,
@@ -202,7 +206,7 @@ pub(crate) enum RepairMessage {
 /// A range of records that a node needs from another replica.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct RepairRequest {
-    /// Epoch under which the asking process is registered.
+    /// The node epoch of the requester, under which its process is registered with the controller.
     pub(crate) session: NodeEpoch,
     pub(crate) partition: PartitionId,
     pub(crate) offsets: Range<Offset>,

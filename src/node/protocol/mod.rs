@@ -49,7 +49,7 @@ pub(crate) enum Incoming {
 /// The caller of a request, as far as the driver has identified it.
 #[derive(Debug)]
 pub(crate) enum Requester {
-    /// Only its role. It is the sender of the last [`LocalInput::Sender`] if that has this role.
+    /// Only the role is known. If the last [`LocalInput::Sender`] named a sender with this role, that sender is the caller.
     Role(Caller),
     Named(Arc<Sender>),
 }

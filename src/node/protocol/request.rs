@@ -42,7 +42,7 @@ pub(crate) enum RemoteRequest {
     FollowMetadata {
         after: LogIndex,
     },
-    /// A request for one partition, which clients send before the feature level of exchanges.
+    /// A request for one partition. Clients send it while the cluster's feature level is too low for an `Exchange`.
     Partition {
         partition: PartitionId,
         epoch: Option<LeaderEpoch>,
@@ -120,9 +120,9 @@ pub(crate) enum NodeRequest {
 pub(crate) enum AccessQuery {
     /// The grants of the sender, with a linearizable read.
     OwnGrants,
-    /// A page of sessions from an ID on, with a linearizable read at the leader, which alone knows the time.
+    /// A page of the selected sessions, beginning at this session ID. It is a linearizable read at the leader, because only the leader knows the current cluster time.
     Sessions(SessionSelector, LogIndex),
-    /// Whether this node has seen a caller with this name or a certificate.
+    /// Whether this node has seen a caller with the name or the certificate that this revocation names.
     HasSeen(access::Revocation),
     /// The names of topics, for the audit log.
     TopicNames(Vec<TopicId>),
@@ -149,6 +149,7 @@ pub(crate) enum NodeReply<'a> {
     Health(&'a MachineStatus, &'a Health),
     Lineage(Option<Lineage>),
     Enrollment(&'a EnrollmentResponse),
+    /// The result of a request about the export with this key, and the exported bytes.
     Exported {
         key: u64,
         result: ExportResult,
@@ -158,14 +159,16 @@ pub(crate) enum NodeReply<'a> {
     PolicyError(&'a PolicyError),
     Access(&'a AccessAnswer),
     Moves(&'a MoveList),
+    /// The size of the hash ring, or `None` for the default size.
     VirtualNodes(Option<u32>),
+    /// The reply to an exchange.
     Exchanged(&'a Exchanged),
 }
 
 /// A proposal on its way to the log.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Submitted {
-    /// `None` if a follower has forwarded it before it knew of access control.
+    /// The caller. It is `None` if a follower forwarded the proposal before that follower knew that access control is in use.
     pub(crate) sender: Option<Arc<Sender>>,
     pub(crate) proposal: Proposal,
 }

@@ -15,7 +15,7 @@ use crate::node::upgrades::features::is_raising_first_level;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, Persist};
 
-/// Maximum number of changes and ends of sessions that are appended and not applied. They do not count as proposals, so
+/// Maximum number of policy changes and session terminations that are appended and not applied. They do not count as proposals, so
 /// that no client can hold up its own revocation.
 const PENDING_CHANGES_MAX: usize = 64;
 /// Maximum number of topics that one line of the audit log names.
@@ -31,7 +31,7 @@ impl Change {
 }
 
 impl Core<'_> {
-    /// Raft -> policy: reads what has come into the log.
+    /// Raft -> policy: follows the policy changes in entries that are appended to the log, or truncated from it.
     pub(super) fn track_policy_changes(&mut self, persist: &Persist) {
         let cx = &mut self.cx;
         let replaced_from = match &persist.snapshot {
@@ -59,13 +59,14 @@ impl Core<'_> {
         let command = ControlEntry::Access(Box::new(change.clone())).seal(cx.cluster_time());
         let last_index_before = cx.last_index();
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
-        // The next commands are appended before Raft outputs this entry.
-        if cx.last_index() > last_index_before {
+        // Record the change now, because the next commands are authorized before Raft outputs this entry.
+        let was_appended = cx.last_index() > last_index_before;
+        if was_appended {
             cx.access.append(cx.last_index(), change);
         }
     }
 
-    /// Appends an operator's end of sessions. The reply follows when it is applied.
+    /// Appends an operator's termination of sessions. The reply follows when it is applied.
     pub(super) fn end_sessions(&mut self, id: RequestId, termination: Termination) {
         if termination.sessions.len() > SESSIONS_PER_PAGE {
             return self.cx.reject_request(id, Rejection::Forbidden);
@@ -122,7 +123,7 @@ impl Core<'_> {
     }
 
     pub(super) fn answer_access(&mut self, sender: &Sender, query: &AccessQuery) -> Reply {
-        // A linearizable read may have brought a revocation.
+        // The sender may have been revoked while its request waited for a linearizable read.
         if let Err(rejection) = check_sender(&self.cx, sender, Rank::Client) {
             return self.cx.reject(rejection);
         }

@@ -19,7 +19,10 @@ use crate::node::upgrades::features::outdated;
 use crate::node::{Event, Halt, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
 
-/// Work for a mark (an entry at which all nodes hash their state), in entries. It limits the number of states that a node encodes in one step while it replays its log.
+/// Number of ordinary entries that a mark counts as in the budget of a step.
+///
+/// A *mark* is an entry at which all nodes hash their state. The cost limits the number of states that a node encodes in one
+/// step while it replays its log.
 const MARK_WORK: usize = 256;
 /// [Effort](effort) of applying an entry, and of ending a session.
 const ENTRY_EFFORT: u64 = 10;
@@ -30,8 +33,9 @@ impl Core<'_> {
     /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
     /// (Raft §8).
     ///
-    /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
-    /// step has done enough. What the executor has applied cannot wait, so a task has at most one such entry.
+    /// A few short entries can change thousands of partitions each. So once this step has used up its budget, the remaining
+    /// entries wait for the next step. Entries that the executor has already applied cannot wait, so each of its tasks has at
+    /// most one such expensive entry.
     pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
         let applied_before = self.cx.applied;
         let mut entries = entries.into_iter();
@@ -77,6 +81,7 @@ impl Core<'_> {
         let active_version = self.cx.cluster_state.version();
         let mut control_entry = None;
         let mut failure = None;
+        // The cluster state calls back for each call that the entry causes, and takes the answer of the state machine.
         let outcome = self.cx.cluster_state.apply_by(position, payload, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
@@ -113,12 +118,13 @@ impl Core<'_> {
                 self.cx.database.count_command(payload.len());
                 self.state.comparison.schedule_mark(&self.cx);
                 self.state.snapshots.retry_soon_if_full(self.cx.now);
-                // A leader has counted the command when it admitted it.
+                // Count the command against the space that a full disk has left. A leader did that when it admitted the command.
                 if !self.cx.is_leader() {
                     self.state.snapshots.charge(position.index, payload.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
+            // The directory has a new record of a member.
             Applied::Listed(node, ..) => {
                 self.state.join.update_links_and_announcements(&mut self.cx);
                 if self.cx.is_leader()
@@ -152,7 +158,7 @@ impl Core<'_> {
         self.halt_if_outdated();
     }
 
-    /// Halts the node if the cluster's feature level is higher than it understands. Returns whether it is.
+    /// Halts the node if the cluster's feature level is higher than it understands. Returns whether the level is too high.
     pub(super) fn halt_if_outdated(&mut self) -> bool {
         let Some(outdated) = outdated(&self.cx) else { return false };
         if self.halted.is_none() {
@@ -168,7 +174,7 @@ impl Core<'_> {
         StateMachineFailure { index, version, is_restoring: false, message: error.message }
     }
 
-    /// State machine -> timer and waiting queries: passes on what has changed after an index.
+    /// State machine -> timer and waiting queries: passes on what the entries after `applied_before` have changed.
     pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
         let watched_after = self.state.waiting_queries.watched_after(applied_before);
         let Some(progress) = self.host.progress(watched_after) else { return };
@@ -176,7 +182,8 @@ impl Core<'_> {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
-        if let Some(applied_before) = watched_after {
+        let has_waiting_queries = watched_after.is_some();
+        if has_waiting_queries {
             let waiting_queries = &mut self.state.waiting_queries;
             let released_queries =
                 self.host.released(|| waiting_queries.affected_by(progress.keys.as_deref()));
@@ -186,14 +193,17 @@ impl Core<'_> {
 
     /// Reads the deadline of the state with which the node starts.
     pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
-        let progress = self.host.progress(None);
-        let deadline = progress.unwrap_or_else(|| calls::progress(self.host.get(), None)).deadline;
-        self.cx.state_machine_deadline =
-            deadline.map_err(|error| self.describe_failure(error))?.map(ClusterTime::at_or_after);
+        // No query waits yet, so the changed keys are not needed.
+        let watched_after = None;
+        // The host reports progress only after a change, such as a restore. Otherwise ask the state machine itself.
+        let progress = self.host.progress(watched_after);
+        let progress = progress.unwrap_or_else(|| calls::progress(self.host.get(), watched_after));
+        let deadline = progress.deadline.map_err(|error| self.describe_failure(error))?;
+        self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after);
         Ok(())
     }
 
-    /// Handles an entry about the state machine.
+    /// Passes a control entry, which the cluster state has just applied, to the parts that it concerns.
     fn handle_control_entry(&mut self, control: ControlEntry) {
         let Core { cx, state, .. } = self;
         match control {
@@ -205,7 +215,7 @@ impl Core<'_> {
             ControlEntry::Timer => {
                 if !cx.driver.runs_executor {
                     effort::spend(TIMER_EFFORT);
-                    // Any call of a burst may be slow, so each one ends its step.
+                    // Many timers may be due at once and any of them may be slow, so each timer ends its step.
                     cx.exhaust_step_budget();
                 }
                 // A timer may write to the database, like a command of length 0.
@@ -220,6 +230,7 @@ impl Core<'_> {
                     self.run_or_schedule(TaskKind::Audit);
                 }
             }
+            // A leader has published its hashes at the index `mark`.
             ControlEntry::Compare { node, versions, mark, hashes } => {
                 state.comparison.compare_hashes(cx, &state.binary_versions, node, versions, mark, hashes);
                 let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
@@ -240,8 +251,9 @@ impl Core<'_> {
         }
     }
 
-    /// Computes the hashes at the mark that was just applied. A small state is also read back, long before a snapshot would
-    /// replace the log with it.
+    /// Computes the hashes at the mark that was just applied.
+    ///
+    /// A small state is also encoded and decoded again. That finds a faulty encoding long before a snapshot replaces the log.
     pub(super) fn hash_state_at_mark(&mut self) {
         let Core { cx, state, host, .. } = self;
         let mark_index = cx.applied;
@@ -249,9 +261,10 @@ impl Core<'_> {
         let hashed_state = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
         state.comparison.record_length(mark_index, hashed_state.length);
         cx.count_work(MARK_WORK);
-        let hashes = Hashes { answers: answers_hash, state: hashed_state.hash.clone().unwrap_or_default() };
-        let is_hashed = hashed_state.hash != Ok(None);
-        state.audits.on_mark(is_hashed);
+        // `Err` means that the state could not be decoded again, and `Ok(None)` that it was skipped. Neither has a hash.
+        let hashes = Hashes { answers: answers_hash, state: hashed_state.hash.clone().unwrap_or(None) };
+        let was_skipped = hashed_state.hash == Ok(None);
+        state.audits.on_mark(!was_skipped);
         match hashed_state.hash {
             Err(error) => state.snapshots.record_unreadable(cx, mark_index, error.0),
             Ok(Some(_)) => state.snapshots.record_readable(mark_index),
@@ -262,7 +275,9 @@ impl Core<'_> {
         state.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
     }
 
-    /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
+    /// Continues with the hash and the length that an audit has computed for a large state.
+    ///
+    /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
     pub(super) fn handle_audited(&mut self, digest: Option<StateDigest>) {
         let Core { cx, state, .. } = self;
         let Some(index) = state.audits.end(cx, digest) else { return };
@@ -280,7 +295,7 @@ impl Core<'_> {
 
     /// Audits -> raft: a leader puts its hash into the log.
     ///
-    /// A new leader thus completes the audit of its predecessor. The next one may be far off, and an idle cluster has none.
+    /// A new leader thus completes the audit of its predecessor. The next audit may be far off, and an idle cluster has none.
     pub(super) fn publish_audit(&mut self) {
         if let Some((index, hash)) = self.state.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
@@ -294,7 +309,8 @@ impl Core<'_> {
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
         if let Some(index) = state.verdict.outvoted_by(cx, from) {
-            state.comparison.report(cx, &state.binary_versions, from, versions, None, index);
+            let last_matching_index = None;
+            state.comparison.report(cx, &state.binary_versions, from, versions, last_matching_index, index);
         }
     }
 
@@ -302,7 +318,8 @@ impl Core<'_> {
     fn report_audit(&mut self) {
         let Core { cx, state, .. } = self;
         if let Some((index, Claim { leader, versions, .. })) = state.audits.mismatch(cx) {
-            state.comparison.report(cx, &state.binary_versions, leader, versions, None, index);
+            let last_matching_index = None;
+            state.comparison.report(cx, &state.binary_versions, leader, versions, last_matching_index, index);
         }
     }
 }

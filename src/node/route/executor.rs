@@ -37,13 +37,13 @@ impl Core<'_> {
         }
     }
 
-    /// Carries out the task of a local state machine, once its job has been handed out.
+    /// Runs the pending task on this thread, for a state machine that cannot move to another one. Returns the result as an input.
     pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<Input> {
         let completed_count = self.host.run_local(should_continue)?;
         Some(compat::job::encode(JobResult::Executed { count: completed_count }, self.cx.config.id))
     }
 
-    /// Lends the state machine to the work of the pending task.
+    /// Returns the job for the pending task, if there is one. The job borrows the state machine until it ends.
     pub(in crate::node) fn lend_state_machine(&mut self) -> Option<Work> {
         if !self.host.may_lend() {
             return None;
@@ -57,7 +57,9 @@ impl Core<'_> {
         if self.cx.driver.runs_executor {
             self.state.executor.next = Some(kind);
         } else {
-            self.complete_task(kind, 1, Duration::ZERO);
+            let completed_count = 1;
+            let elapsed = Duration::ZERO;
+            self.complete_task(kind, completed_count, elapsed);
         }
     }
 
@@ -83,7 +85,7 @@ impl Core<'_> {
         if self.halted.is_some() {
             return;
         }
-        // No change of the policy is applied during a task.
+        // The permissions can be checked now, because no change of the access policy is applied during a task.
         if let TaskKind::ReadOnly(calls) = &mut kind {
             calls.retain(|queued_call| self.permit_read_only_call(queued_call.id, &queued_call.call));
             if calls.is_empty() {
@@ -108,7 +110,9 @@ impl Core<'_> {
         self.state.executor.choose(has_unapplied_entries, call_count_max)
     }
 
-    /// Returns the number of read-only calls that the next task may have. Calls for a database wait instead of being rejected.
+    /// Returns the number of read-only calls that the next task may have.
+    ///
+    /// Only a database limits this number. Further calls stay queued instead of being rejected.
     fn read_only_call_capacity(&self) -> usize {
         if !self.cx.is_on_disk {
             usize::MAX
@@ -119,7 +123,7 @@ impl Core<'_> {
         }
     }
 
-    /// Answers the committed renewals that wait behind a slow state machine.
+    /// Answers the committed session renewals that wait behind a slow state machine.
     fn answer_renewals(&mut self) {
         let Core { cx, state, .. } = self;
         let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
@@ -138,8 +142,8 @@ impl Core<'_> {
         }
     }
 
-    /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
-    /// whether it did.
+    /// Applies the next entry at once if it changes only the cluster state, so that it need not wait for a slow query. Returns
+    /// whether an entry was applied.
     pub(super) fn bypass_executor(&mut self) -> bool {
         let may_bypass = self.cx.driver.runs_executor
             && !self.cx.lacks_state
@@ -161,6 +165,7 @@ impl Core<'_> {
         raft.applicable_after(self.cx.applied, count, TASK_BYTES_MAX)
     }
 
+    /// Builds the task that the executor has scheduled, with the data that it needs.
     fn pending_executor_task(&self) -> Option<ExecutorTask> {
         Some(match self.state.executor.kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
@@ -223,12 +228,17 @@ impl Core<'_> {
             }
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
             TaskKind::Freeze => {
-                // The copy came too late, and may be the last owner of a large state. A replay has none, but needs the same job.
+                // The snapshot is no longer due. The frozen copy may be the last owner of a large state, so a job frees it.
+                // The replay of a flight recording has no copy, but must start the same job, so the length counts as the largest.
                 let frozen_copy = self.host.take_copy();
-                let unknown_length = u64::MAX;
-                self.cx.discard(unknown_length, frozen_copy);
+                let assumed_length = u64::MAX;
+                self.cx.discard(assumed_length, frozen_copy);
             }
-            TaskKind::Restore => self.restore_received(None),
+            TaskKind::Restore => {
+                // The executor has restored the snapshot itself, so no job has decoded it.
+                let decoded_snapshot = None;
+                self.restore_received(decoded_snapshot);
+            }
         }
     }
 
@@ -242,6 +252,7 @@ impl Core<'_> {
         self.reject_read_only_calls(&Rejection::Halted);
     }
 
+    /// Rejects the queued calls: all of them for [`Rejection::Halted`], and otherwise only the overdue ones.
     fn reject_read_only_calls(&mut self, rejection: &Rejection) {
         let is_halted = *rejection == Rejection::Halted;
         while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
@@ -251,8 +262,9 @@ impl Core<'_> {
     }
 }
 
-/// Keeps the entries before the first timer, or else the timers at the start. The commands before a slow timer are then answered
-/// before it runs, and its time does not count as theirs.
+/// Keeps the first run of entries that are all timers, or all not timers.
+///
+/// The commands before a slow timer are then answered before it runs, and the timer's duration is not attributed to them.
 fn keep_first_run(mut entries: Vec<Entry>) -> Vec<Entry> {
     let is_timer_entry = |entry: &Entry| entry.command().is_some_and(|command| is_timer(command));
     let begins_with_timer = entries.first().is_some_and(is_timer_entry);

@@ -15,7 +15,7 @@ use crate::partition::controller::Heartbeat;
 use crate::raft::{self, Membership, Recovered};
 
 impl Core<'_> {
-    /// Heartbeat -> controller, or registrations in a cluster without partitioning.
+    /// Heartbeat -> controller. Without partitioning, there is no controller, and the node only collects the registration.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
         if let Some(registration) = self.state.controller_host.handle_heartbeat(&mut self.cx, from, heartbeat)
         {
@@ -70,7 +70,7 @@ impl Core<'_> {
             }
             FormationState::Joined { .. } => {
                 if let Some(first_state) = self.state.snapshots.first_state.take() {
-                    self.start_raft(first_state).expect("what a leader sent contradicts nothing");
+                    self.start_raft(first_state).expect("the leader's snapshot is a consistent first state");
                     self.cx.emit_event(Event::TakenIn);
                 }
             }
@@ -86,10 +86,11 @@ impl Core<'_> {
     fn begin_consensus(&mut self, snapshot: raft::Snapshot) {
         self.cx.applied = snapshot.at.index;
         self.cx.snapshot = Some(snapshot.clone());
-        let hard_state =
-            gate::first_state_of_new_cluster(snapshot.clone()).hard_state.expect("a birth has a hard state");
+        let hard_state = gate::first_state_of_new_cluster(snapshot.clone())
+            .hard_state
+            .expect("a new cluster has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
-        self.start_raft(recovered).expect("a newborn log contradicts nothing");
+        self.start_raft(recovered).expect("the log of a new cluster is consistent");
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
         if let Some(delay) = self.first_election {
             raft.campaign_after(delay);
@@ -97,7 +98,7 @@ impl Core<'_> {
         raft.campaign_if_alone();
     }
 
-    /// Announcement -> join, raft, transfers: the leader takes the missing step for a node.
+    /// Announcement -> join, raft, transfers: the leader takes the next step that makes the announcing node a member.
     pub(super) fn take_join_step(
         &mut self,
         from: NodeId,
@@ -124,6 +125,7 @@ impl Core<'_> {
             JoinStep::Nothing => {}
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
             JoinStep::List(member_record) => append_member_record(cx, from, member_record),
+            // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
             JoinStep::Suspend if state.join.has_proved(from, answered_challenge) => {
                 suspend(cx, from, member_record.address)
             }

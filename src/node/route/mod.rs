@@ -42,10 +42,10 @@ impl Core<'_> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
         self.install_restored();
-        let is_behind = self.state.executor.is_behind(&self.cx);
+        let is_executor_behind = self.state.executor.is_behind(&self.cx);
         let is_leaving = self.state.leaving.is_closed();
         let timers_in_flight = self.state.lease_timer.timers_in_flight(&self.cx);
-        self.state.proposals.release_held(&mut self.cx, timers_in_flight, is_behind, is_leaving);
+        self.state.proposals.release_held(&mut self.cx, timers_in_flight, is_executor_behind, is_leaving);
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
             self.host.authorize(permissions, ClientPayload::Command(command))
         };
@@ -79,6 +79,7 @@ impl Core<'_> {
         self.flush();
     }
 
+    /// Routes all outputs of Raft, and applies the committed entries that need no executor.
     fn route_log(&mut self) {
         // A node that has halted applies no more entries: it may not understand them.
         while self.halted.is_none() {
@@ -96,7 +97,7 @@ impl Core<'_> {
     /// Raft -> parts: passes on a change of role, term or leader at once, if there was one since `soft_state_before`.
     ///
     /// A driver passes many inputs before it drains the node. The inputs after the deciding vote reach a leader, so the parts must
-    /// already know of the election: cluster time, for example, begins to run there.
+    /// already know of the election: cluster time, for example, begins to run when the node is elected.
     pub(super) fn route_soft_state(&mut self, soft_state_before: Option<raft::SoftState>) {
         if self.cx.soft_state() == soft_state_before {
             return;
@@ -141,7 +142,8 @@ impl Core<'_> {
                     cx.stats.stalled += 1;
                     return;
                 }
-                // A response without an index promises nothing. It tells a stale leader of this node's term.
+                // A node that lacks its state must acknowledge no entries. A response with index 0 acknowledges none, and
+                // only tells a stale leader of this node's term.
                 let acknowledges_entries =
                     matches!(message.body, raft::Body::AppendAccepted { index, .. } if index.value() > 0);
                 if cx.lacks_state && acknowledges_entries {
@@ -169,7 +171,7 @@ impl Core<'_> {
                 if refusal.is_alarming() {
                     cx.emit_event(Event::Alarm { from, refusal });
                 }
-                // A removed node may have missed the change.
+                // A removed node that still sends messages may not have learned of its removal.
                 let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
                 if refusal == Refusal::Departed && is_removed {
                     cx.notify_removed(from);
@@ -199,7 +201,7 @@ impl Core<'_> {
         }
     }
 
-    /// Raft or the leader -> reads: ends a round, and begins the next one.
+    /// Raft or the leader -> reads: ends a round, and begins the next one. `index` is the read index, or `None` if the round failed.
     fn end_read_round(&mut self, round: u64, index: Option<LogIndex>) {
         let was_current_round = self.state.reads.end_round(&mut self.cx, round, index);
         if was_current_round {
@@ -207,10 +209,11 @@ impl Core<'_> {
         }
     }
 
-    /// Metadata -> replicas -> snapshots, and all that replicas ask for. Returns whether the Raft log may have new entries.
+    /// Passes metadata changes to the partition replicas, and performs their outputs. Returns whether the Raft log may have new entries.
     fn route_replicas(&mut self) -> bool {
         self.state.replica_host.propagate_metadata_changes(&self.cx);
-        if self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots) {
+        let may_need_snapshot = self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots);
+        if may_need_snapshot {
             self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
             self.consider_snapshot();
         }
@@ -268,7 +271,8 @@ impl Core<'_> {
             return;
         }
         match link_state {
-            // A former member may belong to a running cluster, which must not take this node for one of its own.
+            // A former member may belong to another running cluster, which must not take this node for one of its members. So
+            // the two nodes only compare their lineages.
             LinkState::Up { node }
                 if self.cx.was_removed(node) && !self.cx.needed_addresses().contains(&address) =>
             {
@@ -277,7 +281,7 @@ impl Core<'_> {
             LinkState::Up { node } => {
                 if node != self.cx.config.id {
                     self.state.lineages.on_connected(&mut self.cx, &address);
-                    // Parts of a snapshot may have been lost with the last connection.
+                    // Chunks of a snapshot may have been lost with the last connection.
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.binary_versions.introduce_to(&mut self.cx, node);
                     self.state.gossip.introduce_to(&mut self.cx, node);
@@ -288,7 +292,7 @@ impl Core<'_> {
             }
             LinkState::Down { .. } => self.cx.formation.note_unreached(self.cx.now, &address),
         }
-        // A node that is connected here needs no second link, and one that is disconnected may need another one.
+        // A peer that is connected at this address needs no second link. A disconnected peer may need a link to another address.
         self.cx.update_links();
     }
 
@@ -298,7 +302,7 @@ impl Core<'_> {
         let source = state.lineages.source_of(cx, from, lineage, &message);
         let is_refused = match source {
             Source::Foreign if !accepts_from_other_lineage(cx, &message) => true,
-            // What is known about another node with its ID must not silence a member.
+            // A node of another cluster may have the same ID. That must not block the messages of this member.
             Source::Own if cx.is_member(from) => false,
             Source::Own | Source::Foreign | Source::Unknown => {
                 state.other_clusters.screen_for_other_cluster(cx, from, &message)
@@ -307,14 +311,17 @@ impl Core<'_> {
         if is_refused {
             return cx.count_refusal(from, Refusal::Stranger);
         }
-        if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
-            // A joining node does not know the members yet.
+        let sender_rank = Rank::of(cx, Caller::Node(from));
+        let required_rank = Rank::to_send(&message);
+        if sender_rank < required_rank {
+            // A joining node does not know the members yet, so it drops the message without a report.
             if cx.raft.is_some() {
                 cx.emit_event(Event::MessageDenied { from });
             }
             return;
         }
-        if state.binary_versions.screen_for_other_machine(cx, from, &message) {
+        let may_run_other_state_machine = state.binary_versions.screen_for_other_machine(cx, from, &message);
+        if may_run_other_state_machine {
             return;
         }
         if source != Source::Foreign {
@@ -355,6 +362,7 @@ impl Core<'_> {
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 state.join.handle_removal_notice(cx, from)
             }
+            // The message is meant for another node or disk, or comes from a later release.
             PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
             PeerMessage::Sighting(sighting) => state.sightings.handle_report(cx, from, *sighting),
@@ -435,6 +443,7 @@ impl Core<'_> {
 
     fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
         if self.cx.raft.is_none() {
+            // This node is not a member yet. Formation must know that a peer treats it as one.
             self.cx.stats.early += 1;
             if message.to == self.cx.config.id {
                 self.cx.formation.note_member(self.cx.now, from);
@@ -487,11 +496,12 @@ impl Core<'_> {
             self.begin_membership();
         }
         if released.has_snapshot {
+            // This follows `begin_membership`, which installs the first snapshot of a new cluster.
             self.state.state_transfer.record_checkpoint(&self.cx);
         }
     }
 
-    /// Gate -> replicas: reports that the writes of a batch are durable.
+    /// Gate -> replicas: reports that the writes to partition logs, which `marks` lists, are durable.
     ///
     /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
     /// is needed, so the bytes of records count towards the next snapshot.

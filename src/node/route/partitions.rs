@@ -52,7 +52,7 @@ impl Core<'_> {
         self.report_disk();
     }
 
-    /// Controller -> nodes: sends the queries of the last review.
+    /// Controller -> nodes: sends the disk queries that the controller has queued.
     pub(in crate::node) fn send_disk_queries(&mut self) {
         for (node, query) in self.state.controller_host.take_disk_queries() {
             if node == self.cx.config.id {
@@ -89,17 +89,17 @@ impl Core<'_> {
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader());
         }
-        let is_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
-        if is_behind
+        let may_have_stale_metadata = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        if may_have_stale_metadata
             || state.leaving.is_closed()
             || state.proposals.in_flight() >= cx.config.limits.proposals_max
         {
             return cx.reject_request(id, Rejection::Busy);
         }
         // The grants of a topic are the same for all of its partitions.
-        let partition = PartitionId { topic: change.topic, number: 0 };
+        let any_partition = PartitionId { topic: change.topic, number: 0 };
         if let Err(PartitionRequestError::Denied(reason)) =
-            check_records(cx, sender, TopicAccess::Manage, partition)
+            check_records(cx, sender, TopicAccess::Manage, any_partition)
         {
             return cx.reject_request(id, Rejection::Denied(reason));
         }

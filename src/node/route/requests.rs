@@ -51,7 +51,9 @@ impl Core<'_> {
         Ok(())
     }
 
-    /// Serves a client that keeps a copy of the metadata. That copy would be as far behind as this node.
+    /// Serves a client's long poll for metadata changes after an index.
+    ///
+    /// A member that does not know its own metadata to be current rejects the request, or the client's copy would be stale, too.
     fn watch_metadata(&mut self, id: RequestId, after: LogIndex) {
         let Core { cx, state, .. } = self;
         match state.readiness.current_until(cx) {
@@ -59,6 +61,7 @@ impl Core<'_> {
             Some(current_until) if after >= state.metadata_watchers.last_change_index() => {
                 state.metadata_watchers.watch(cx, id, after, current_until)
             }
+            // There are changes to return at once, or the node is no member yet and the queue rejects the request.
             Some(_) | None => self.queue_local_read(id, ReadRequest::MetadataChanges { after }),
         }
     }
@@ -120,6 +123,7 @@ impl Core<'_> {
                 self.state.leadership.priority = priority;
                 self.cx.node_reply(&NodeReply::Empty)
             }
+            // All requests below need a cluster.
             _ if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
             NodeRequest::Snapshot => {
                 self.request_snapshot();
@@ -176,6 +180,7 @@ impl Core<'_> {
         let is_leader_of_term =
             |soft_state: SoftState| soft_state.role == Role::Leader && soft_state.term == term;
         if !self.cx.soft_state().is_some_and(is_leader_of_term) {
+            // An earlier copy of this message may have been appended while this node was the leader of `term`.
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
@@ -184,11 +189,12 @@ impl Core<'_> {
             return;
         }
         let id = self.state.proposals.assign_id(from, call);
-        // Only a member can vouch for a caller. Without a name, it has checked the caller's rank itself.
+        // Only a member can vouch for a caller.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.emit_event(Event::MessageDenied { from });
             Err(self.cx.not_leader())
         } else {
+            // A member that names no sender has checked the caller's rank itself, so the highest rank of a caller applies here.
             let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
             check_sender(&self.cx, &sender, Rank::to_propose(&submitted.proposal))
         };
@@ -237,7 +243,7 @@ impl Core<'_> {
         check_level_raise(&self.cx, proposal)
     }
 
-    /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
+    /// Returns an upper bound on the number of proposals for which the state machine has yet to say whether they grow the state.
     fn pending_growth_check_count(&self) -> usize {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
             self.state.executor.waiting().requests
@@ -246,7 +252,7 @@ impl Core<'_> {
         }
     }
 
-    /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
+    /// Queues an admitted proposal. On a full disk, the state machine is first asked whether the command grows the state.
     fn queue_proposal(&mut self, id: RequestId, submitted: Submitted) {
         if full_disk::rejects_growth(&self.cx, &self.state.snapshots) && has_command(&submitted.proposal) {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
@@ -255,15 +261,19 @@ impl Core<'_> {
         }
     }
 
-    /// Continues with the answer of the state machine. The node may have lost its leadership meanwhile.
+    /// Queues a proposal on a full disk, unless its command grows the state or is too long for the remaining space.
+    ///
+    /// The proposal is admitted once more, because the node may have lost its leadership while it waited for the state machine.
     pub(super) fn admit_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
-        let limits = [self.state.snapshots.command_limit(), self.cx.command_limit()];
-        let limit = limits.into_iter().flatten().min();
-        let is_too_long = limit.is_some_and(|limit| to_u64(proposal.length()) > limit);
+        let store_bytes_max = self.state.snapshots.command_limit();
+        let cluster_bytes_max = self.cx.command_limit();
+        let command_bytes_max = [store_bytes_max, cluster_bytes_max].into_iter().flatten().min();
+        let is_too_long = command_bytes_max.is_some_and(|bytes_max| to_u64(proposal.length()) > bytes_max);
         let grows_state = proposal.command().is_some_and(|command| self.host.grows(command));
         let admission = self.admit_proposal(proposal);
         let rejection = if grows_state || is_too_long {
+            // A leader with a rival is about to resign in favor of that voter.
             let is_handing_over = self.state.leadership.has_rival() || self.is_handing_over_with_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
         } else if let Err(rejection) = admission {
@@ -282,7 +292,7 @@ impl Core<'_> {
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 
-    /// Checks whether an empty command may renew its session. A follower leaves that to the leader.
+    /// Checks whether an empty command may renew its session. A follower leaves the check of the feature level to the leader.
     fn is_renewal(&self, proposal: &Proposal) -> bool {
         let may_have_leases = self.cx.metadata().feature_level() >= LEASES || !self.cx.is_leader();
         let is_in_session = matches!(proposal, Proposal::Once { .. });

@@ -18,7 +18,7 @@ use crate::node::{Event, Halt, NotReady, SnapshotMessage, StartError, StateMachi
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 
 impl Core<'_> {
-    /// Begins a snapshot if one is due. With an executor, that waits until it is idle.
+    /// Begins a snapshot if one is due. An executor begins the snapshot itself, as one of its tasks.
     pub(in crate::node) fn consider_snapshot(&mut self) {
         if !self.cx.driver.runs_executor && self.is_snapshot_due() {
             self.build_snapshot();
@@ -33,6 +33,7 @@ impl Core<'_> {
         self.state.snapshots.build(&mut self.cx, self.host.freeze());
     }
 
+    /// Makes a snapshot due, however little has been applied since the last one.
     pub(super) fn want_snapshot(&mut self) {
         self.state.snapshots.is_wanted = true;
         self.consider_snapshot();
@@ -68,6 +69,7 @@ impl Core<'_> {
         let complete_transfer =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
         let Some((from, meta, chunks)) = complete_transfer else { return };
+        // Joining the chunks of a large state would block the node, so a job does it.
         if self.cx.is_large(meta.length) {
             let decoder = self.inline_decoder();
             let rules = self.state.binary_versions.own.clone();
@@ -78,7 +80,7 @@ impl Core<'_> {
         self.state.snapshots.handle_joined(&mut self.cx, from, meta, encoded_state);
     }
 
-    /// Returns the decoder of a state machine on this task. The executor needs none.
+    /// Returns the decoder of a state machine that runs inline. Returns `None` with an executor, or if the state machine panics.
     fn inline_decoder(&self) -> Option<Decoder> {
         if self.cx.driver.runs_executor {
             return None;
@@ -86,7 +88,7 @@ impl Core<'_> {
         catch_panic(|| self.host.get().decoder()).unwrap_or(None)
     }
 
-    /// Continues with the state that a job has encoded or joined. It is empty if the job has failed.
+    /// Continues with the state that a job has encoded, or has joined from chunks. The state is empty if the job has failed.
     pub(in crate::node) fn handle_snapshot_built(&mut self, encoded_state: Bytes) {
         let cx = &mut self.cx;
         let snapshots = &mut self.state.snapshots;
@@ -124,7 +126,7 @@ impl Core<'_> {
                 let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
                 let mut next_indexes: SortedMap<_, _> =
                     follower_progress.filter(|(node, _)| active_members.contains(node)).collect();
-                // Raft does not know of the first snapshot of a joining node.
+                // The log must also keep the entries after each snapshot that is being sent. Raft does not track joining nodes.
                 next_indexes.extend(
                     self.state
                         .transfers
@@ -135,12 +137,12 @@ impl Core<'_> {
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
-                let length = self.received_snapshot_length();
+                let snapshot_length = self.received_snapshot_length();
                 let mut decoded_snapshot = self.cx.jobs.take_restored();
                 if !self.cx.driver.runs_executor && self.prepare_restore() {
                     self.restore_received(decoded_snapshot.as_mut());
                 }
-                self.cx.discard(length, decoded_snapshot);
+                self.cx.discard(snapshot_length, decoded_snapshot);
             }
             Some(SnapshotTask::Repairing(at)) => {
                 self.cx.emit_event(Event::SnapshotRepaired { at });
@@ -164,7 +166,7 @@ impl Core<'_> {
 
     /// Returns the leader that a received snapshot counts as coming from, and its term.
     ///
-    /// A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
+    /// A snapshot has only committed entries. So it stays valid if another leader is elected while the node saves it.
     fn effective_sender(&self, sender: NodeId, term: Term) -> (NodeId, Term) {
         if let Some(soft_state) = self.cx.soft_state()
             && let Some(leader) = soft_state.leader
@@ -180,8 +182,10 @@ impl Core<'_> {
         raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership)
     }
 
-    /// Returns whether a saved snapshot of the leader is to be restored now. Drops it if the node has caught up meanwhile,
-    /// and halts if it needs a later version.
+    /// Checks a saved snapshot of the leader, and returns whether to restore it now.
+    ///
+    /// Drops the snapshot if Raft refuses it, for example because the node has caught up meanwhile. Halts the node if the
+    /// snapshot needs a later version of the state machine.
     pub(super) fn prepare_restore(&mut self) -> bool {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = &self.state.snapshots.task else {
             return false;
@@ -190,6 +194,7 @@ impl Core<'_> {
         let mut admission = self.admit_received(from, term, snapshot);
         let snapshot = snapshot.clone();
         if admission == Err(Refusal::SnapshotBehind) && self.cx.needs_snapshot_at(snapshot.at.index) {
+            // The log has the entries of the snapshot, but the database lacks their state, so the node restores it anyway.
             let raft = self.cx.raft.as_mut().expect("Raft has refused the snapshot");
             raft.commit_snapshot(snapshot.at);
             if !self.has_durable_entry(snapshot.at) {
@@ -203,6 +208,7 @@ impl Core<'_> {
                 Err(mismatch) => self.halt(Halt::OtherRules(mismatch)),
             },
             Err(Refusal::SnapshotBehind) => send_transfer_done(&mut self.cx, from, term, &snapshot),
+            // Any other refusal drops the snapshot without a response.
             Err(_) => {}
         }
         self.state.snapshots.task = None;
@@ -255,6 +261,7 @@ impl Core<'_> {
         snapshot: &Snapshot,
         decoded_snapshot: Option<&mut Restored>,
     ) -> Result<(), RestoreFailure> {
+        // If a job has decoded the snapshot and the state machine accepts the decoded state, a swap replaces the restore.
         if let Some((cluster_state, decoded_state)) = decoded_snapshot
             && self.host.exchange(decoded_state)?
         {
@@ -277,7 +284,7 @@ impl Core<'_> {
 
     /// Replaces the log by the snapshot whose state is restored, unless the node has lost its leader meanwhile.
     ///
-    /// On a node that joins a cluster, consensus starts when the record that names the snapshot is durable.
+    /// On a node that joins a cluster, consensus starts when the batch that refers to the snapshot is durable.
     pub(super) fn install_restored(&mut self) {
         let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
         if self.has_durable_entry(snapshot.at) {
@@ -324,6 +331,7 @@ impl Core<'_> {
         })?;
         self.on_restored(snapshot.at);
         self.state.audits.record_length(&mut self.cx, snapshot.state.len());
+        // This call caches the checksum for later transfers.
         self.cx.jobs.checksum(&snapshot.state);
         self.cx.snapshot = Some(snapshot);
         Ok(())
@@ -339,9 +347,11 @@ impl Core<'_> {
 
 /// Describes a panic while a snapshot was restored.
 fn restore_failure(snapshot: &Snapshot, message: String) -> StateMachineFailure {
-    let rules = ClusterState::rules_in(&snapshot.state).unwrap_or_default();
     let index = snapshot.at.index;
-    // A snapshot that records no version has the first one.
-    let version = rules.map_or(1, |rules| rules.version);
+    let version = match ClusterState::rules_in(&snapshot.state) {
+        Ok(Some(rules)) => rules.version,
+        // A snapshot that records no readable version counts as having the first one.
+        Ok(None) | Err(_) => 1,
+    };
     StateMachineFailure { index, version, is_restoring: true, message }
 }

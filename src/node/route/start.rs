@@ -59,7 +59,7 @@ impl Core<'_> {
             let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
             let hard_state = durable.hard_state;
             let entries = durable.entries;
-            // A cluster that has never had a leader is still new.
+            // A cluster that has never had a leader is still new: its log has nothing but the initial snapshot.
             let is_new_cluster = snapshot.at == BIRTH && entries.is_empty();
             self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
             let recovered = Recovered { snapshot, hard_state, entries };
@@ -75,6 +75,7 @@ impl Core<'_> {
             }
             self.start_raft(recovered)?;
             let raft = self.cx.raft.as_mut().expect("Raft has just started");
+            // The previous process may have promised a leader not to vote for a while, on which that leader's lease relies.
             raft.keep_earlier_promises();
         }
         self.check_database(is_only_voter)?;
@@ -130,8 +131,9 @@ fn next_boot_id(durable: &Durable, seed: Seed) -> BootId {
     let is_damaged = durable.standing == formation::FormationState::Damaged;
     let has_boot_number = durable.boot != BootId::default();
     if is_damaged && !has_boot_number {
-        // The number is between 2⁶¹ and 2⁶², which counting never reaches, and which leaves space to count on.
-        return BootId::new((seed.stream("boot after damage", 0).draw() >> 2) | (1 << 61));
+        // The number is between 2⁶¹ and 2⁶². Counting from 1 never reaches that range, and later starts can count on from it.
+        let random_62_bits = seed.stream("boot after damage", 0).draw() >> 2;
+        return BootId::new(random_62_bits | (1 << 61));
     }
     durable.boot.next()
 }

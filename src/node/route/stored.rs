@@ -20,6 +20,7 @@ impl Core<'_> {
         let mut membership = snapshot.membership.clone();
         for entry in &durable.entries {
             if let Content::Change(change) = &entry.content {
+                // An invalid change has no effect.
                 membership = membership.after(change, entry.at.term).unwrap_or(membership);
             }
         }
@@ -63,6 +64,7 @@ impl Core<'_> {
             return;
         }
         if cx.applied < index {
+            // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet.
             return state.state_transfer.commit_copy(cx, index);
         }
         let is_snapshot_recent_enough =
@@ -80,7 +82,7 @@ impl Core<'_> {
         cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
             DatabaseReader::Audit => _ = state.audits.end(cx, None),
-            // An empty chunk means that there is none.
+            // An empty chunk ends the pending read, and nothing is sent.
             DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}
         }
@@ -88,6 +90,7 @@ impl Core<'_> {
 
     /// Continues after a round of maintenance on the database. `None` means that its job could not run.
     pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
+        // The obstacle to leading and the limit of commands are part of this node's fitness, and the round may change both.
         let obstacle_before = self.obstacle();
         let limit_before = self.cx.database.resources.command_limit;
         if let Some(Round { resources, .. }) = round {
@@ -98,8 +101,8 @@ impl Core<'_> {
         }
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // The report may be about the snapshot before the one that is being restored.
-        let round = if self.is_replacing_state() { None } else { round };
-        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, round);
+        let valid_round = if self.is_replacing_state() { None } else { round };
+        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, valid_round);
         if has_regained_state {
             let database_deadline = report.deadline.map(ClusterTime::at_or_after);
             self.cx.state_machine_deadline =

@@ -45,7 +45,7 @@ pub struct Config {
     pub partitioning: Option<Partitioning>,
 }
 
-/// Largest factor by which a heartbeat interval is multiplied.
+/// Upper bound of the factors by which the node multiplies the heartbeat interval. Validation ensures that no product overflows.
 const HEARTBEAT_FACTOR_MAX: u32 = 1000;
 
 /// Maximum payload of one message in bytes. It is half the frame limit, which leaves room for the message's own fields
@@ -223,8 +223,9 @@ pub struct Limits {
     pub reads_max: usize,
     /// Maximum total size of pending queries in bytes. Further reads are rejected as busy. Must be at least 1.
     ///
-    /// The queries that wait for a change may take as many bytes again. Further ones are answered without waiting.
-    /// Those that a change has released run again even if other reads are at their limits, within half of each limit.
+    /// Queries that wait for a change have a separate budget of the same size. Beyond it, a query is answered without waiting.
+    /// Queries that a change has released run again even if other reads are at their limits. They may use up to half of
+    /// this limit and half of `reads_max`.
     pub reads_bytes_max: usize,
     /// Number of bytes of read replies after which the node yields to other work.
     ///

@@ -18,9 +18,9 @@ use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::{Backlog, Query, ReadRequest};
 use crate::node::{Event, Rejection, Reply};
 
-/// Maximum number of answers that are made at a time.
+/// Maximum number of answers that one call of `answer_queued_reads` produces.
 const ANSWER_BATCH_MAX: usize = 64;
-/// Number of bytes in these answers after which no other one is made at the same time.
+/// Total size of these answers, in bytes, at which the call returns early.
 const ANSWER_BATCH_BYTES_MAX: usize = 64 * 1024;
 
 impl Core<'_> {
@@ -82,10 +82,10 @@ impl Core<'_> {
         }
     }
 
-    /// Makes the next answers, unless this turn has reached its limit.
+    /// Answers a batch of queued requests, unless the replies of this turn have reached `answer_bytes_per_turn`.
     ///
-    /// Before each call, the node checks whether any of its parts has something to do. That takes as long as a short
-    /// answer, so a call makes more than one.
+    /// Before each call, the node checks whether any of its parts has something to do. That check takes as long as a short
+    /// answer, so one call answers several requests.
     pub(in crate::node) fn answer_queued_reads(&mut self) {
         let batch_end_bytes = self.cx.replies.reply_bytes.saturating_add(ANSWER_BATCH_BYTES_MAX);
         for _ in 0..ANSWER_BATCH_MAX {
@@ -139,9 +139,9 @@ impl Core<'_> {
         self.cx.reply(id, reply);
     }
 
-    /// Returns whether a released query is to be queued now.
+    /// Returns whether to queue a *released* query now: one that has waited for a change, and must run again.
     ///
-    /// It is if the queued repetitions take less than half of each limit of reads, however many other reads are pending.
+    /// The queued repetitions may take half of `reads_max` and half of `reads_bytes_max`, however many other reads are pending.
     pub(in crate::node) fn may_repeat_query(&self) -> bool {
         if !self.state.waiting_queries.has_released() {
             return false;
@@ -153,7 +153,7 @@ impl Core<'_> {
             && queued_backlog.bytes + executor_backlog.bytes <= limits.reads_bytes_max / 2
     }
 
-    /// Queues the queries that wait no longer, until this turn has reached its limit.
+    /// Queues released queries to run again, as long as [`may_repeat_query`](Self::may_repeat_query) allows it.
     pub(in crate::node) fn repeat_released_queries(&mut self) {
         while self.may_repeat_query()
             && let Some((id, query)) = self.state.waiting_queries.take_released()
@@ -166,16 +166,18 @@ impl Core<'_> {
         }
     }
 
-    /// Holds a query that has nothing to report yet. If too many wait, it runs again and is answered.
+    /// Holds a query until a key with `watched_prefix` changes. If too many queries wait, it runs again and is answered at once.
     fn hold_query(&mut self, id: RequestId, query: Query, watched_prefix: Bytes) {
         if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
             self.state.waiting_queries.hold(self.cx.now, id, query, watched_prefix);
         } else {
             // A query that has seen an index is a repetition, which does not wait again.
-            self.queue_local_read(id, ReadRequest::State(Query { seen: Some(LogIndex::default()), ..query }));
+            let repeated_query = Query { seen: Some(LogIndex::default()), ..query };
+            self.queue_local_read(id, ReadRequest::State(repeated_query));
         }
     }
 
+    /// Returns what this node's driver lets a query do besides answering at once.
     pub(super) fn query_services(&self) -> QueryServices {
         QueryServices { may_wait: self.cx.driver.allows_waiting_queries, runs_jobs: self.cx.driver.runs_jobs }
     }
@@ -200,7 +202,7 @@ impl Core<'_> {
         true
     }
 
-    /// Answers a read-only call with the state machine, or with what the executor has found.
+    /// Answers a read-only call. The host calls the state machine, unless the executor has already computed the result.
     pub(super) fn answer_read_only_call(&mut self, id: RequestId, call: ReadOnlyCall) {
         let query = match call {
             ReadOnlyCall::Query(query) => query,
@@ -224,13 +226,14 @@ impl Core<'_> {
         self.cx.reject(Rejection::QueryPanicked(reason))
     }
 
-    /// Hands a query on a frozen copy to the driver.
+    /// Starts a background job that answers a query from a frozen copy of the state.
     fn begin_frozen_query(&mut self, id: RequestId, frozen_copy: Frozen) {
         let job = self.state.executor.allocate_frozen_job_id();
+        // The node gets this result if the job does not run the query.
         let not_run_result = JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun };
         let is_admitted = self.state.executor.begin_frozen(job, id, self.cx.applied);
         if !is_admitted {
-            // Dropping a copy takes as long as making it, and runs the application's code.
+            // Dropping a copy takes as long as making it, and runs the application's code. So a job drops it.
             self.cx.jobs.background.push_back(Work::on_copy(not_run_result.clone(), move || {
                 drop(frozen_copy);
                 not_run_result
@@ -238,6 +241,7 @@ impl Core<'_> {
             return self.cx.reject_request(id, Rejection::Busy);
         }
         self.cx.jobs.background.push_back(Work::on_copy(not_run_result, move || {
+            // Writing the copy produces the bytes of the answer.
             let outcome = match catch_panic(|| frozen_copy.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
                 Ok(Err(error)) => FrozenOutcome::Failed(error.message),
