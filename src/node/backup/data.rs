@@ -113,9 +113,9 @@ impl Export {
             self.next_fragment_number = Some(fragment_number + 1);
             self.last_fragment = Some(fragment);
         }
-        let is_last_fragment = self.next_fragment_number == fragment_number.checked_add(1);
+        let is_latest_fragment = self.next_fragment_number == fragment_number.checked_add(1);
         match &self.last_fragment {
-            Some(fragment) if is_last_fragment => fragment.clone(),
+            Some(fragment) if is_latest_fragment => fragment.clone(),
             Some(_) | None => (ExportResult::Released, Bytes::new()),
         }
     }

@@ -45,15 +45,15 @@ const PART_BYTES_MAX: u64 = 1024 * 1024;
 /// The exports in progress, by the random ID that each client has chosen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Exports {
-    sessions: SortedMap<u64, Session>,
+    sessions: SortedMap<u64, ExportSession>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Session {
+struct ExportSession {
     /// Position of the node's snapshot before the view was opened.
-    snapshot: Position,
+    snapshot_position: Position,
     /// Index that the export must include.
-    includes: LogIndex,
+    required_index: LogIndex,
     /// The request for which a job is running.
     pending_request: Option<RequestId>,
     last_used_at: Instant,
@@ -97,15 +97,20 @@ impl Exports {
         if !self.has_capacity(export_id) || cx.lacks_state {
             return cx.reject_request(id, Rejection::Busy);
         }
-        let Some(snapshot) = cx.snapshot.as_ref().map(|latest_snapshot| latest_snapshot.at) else {
+        let Some(snapshot_position) = cx.snapshot.as_ref().map(|latest_snapshot| latest_snapshot.at) else {
             return cx.reject_request(id, Rejection::Busy);
         };
         self.sessions.insert(
             export_id,
-            Session { snapshot, includes: required_index, pending_request: Some(id), last_used_at: cx.now },
+            ExportSession {
+                snapshot_position,
+                required_index,
+                pending_request: Some(id),
+                last_used_at: cx.now,
+            },
         );
         let database = cx.jobs.database.clone();
-        spawn_job(cx, export_id, move |export| export.open(database.as_ref(), snapshot.index));
+        spawn_job(cx, export_id, move |export| export.open(database.as_ref(), snapshot_position.index));
     }
 
     /// Returns whether an export with this key may begin.
@@ -162,15 +167,15 @@ impl Exports {
 }
 
 /// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
-fn pin(cx: &mut Context, export_id: u64, session: &Session) -> Option<Source> {
+fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Source> {
     let raft = cx.raft.as_ref()?;
     let snapshot = cx.snapshot.as_ref()?;
-    let is_view_outdated = snapshot.at != session.snapshot || cx.lacks_state;
+    let is_view_outdated = snapshot.at != session.snapshot_position || cx.lacks_state;
     if cx.is_on_disk && is_view_outdated {
         return None;
     }
     let entries = raft.committed_after(snapshot.at.index)?;
-    if entries.last() < session.includes {
+    if entries.last() < session.required_index {
         return None;
     }
     let source = Source {

@@ -27,8 +27,11 @@ impl Fingerprint {
         });
         let at_marks =
             comparison.marks.iter().map(|mark| fingerprint(mark.previous, mark.index, mark.hashes));
-        let since_last_mark =
-            fingerprint(comparison.last, applied, Hashes { answers: comparison.answers, state: None });
+        let since_last_mark = fingerprint(
+            comparison.last_mark_index,
+            applied,
+            Hashes { answers: comparison.answers, state: None },
+        );
         before_first_mark.into_iter().chain(at_marks).chain([since_last_mark]).collect()
     }
 

@@ -41,7 +41,7 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// The task of a state machine that stays here, or `None` if it may be lent.
     local_task: Option<LocalTask>,
     /// Whether the state has changed since its progress was last asked for.
-    has_changed: bool,
+    has_unreported_change: bool,
     /// Whether a snapshot has replaced the state since then, so that any key may have changed.
     is_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
@@ -67,7 +67,7 @@ impl<T> Host<T> {
             is_task_handed_out: false,
             results: Results::default(),
             local_task: None,
-            has_changed: false,
+            has_unreported_change: false,
             is_replaced: false,
             capture: ResultCapture::default(),
             is_in_call: Cell::new(false),
@@ -180,7 +180,7 @@ impl Host<dyn Slot + '_> {
         context: &Context,
         effect: Effect<'_>,
     ) -> Result<Bytes, CallError> {
-        self.has_changed = true;
+        self.has_unreported_change = true;
         let precomputed = self.results.change_results.pop_front();
         let result = precomputed.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
         match &result {
@@ -192,7 +192,7 @@ impl Host<dyn Slot + '_> {
 
     /// Returns what has changed, if anything has since the last call. The keys are those that changed after `watched_after`.
     pub(in crate::node) fn progress(&mut self, watched_after: Option<LogIndex>) -> Option<Progress> {
-        if !core::mem::take(&mut self.has_changed) {
+        if !core::mem::take(&mut self.has_unreported_change) {
             return None;
         }
         let is_replaced = core::mem::take(&mut self.is_replaced);
@@ -303,7 +303,7 @@ impl Host<dyn Slot + '_> {
 
     /// Records an attempt to replace the state, which has succeeded unless there is a `failure`.
     fn on_restored(&mut self, failure: Option<&RestoreFailure>) {
-        self.has_changed = failure.is_none();
+        self.has_unreported_change = failure.is_none();
         self.is_replaced = failure.is_none();
         match failure {
             None => self.capture.restored(None),

@@ -156,8 +156,8 @@ impl Executor {
 
     /// Ends the task in progress. Returns it, with the time that it took.
     pub(super) fn end(&mut self, now: Instant) -> Option<(TaskKind, Duration)> {
-        let RunningTask { kind, started_at: since, .. } = self.running.take()?;
-        let elapsed = now.saturating_since(since);
+        let RunningTask { kind, started_at, .. } = self.running.take()?;
+        let elapsed = now.saturating_since(started_at);
         self.read_time_debt = if matches!(kind, TaskKind::ReadOnly(_)) {
             elapsed
         } else {
@@ -286,10 +286,11 @@ impl Executor {
     ///
     /// Slow queries follow their clients, and every node freezes its state in turn. So these count only if they may never return.
     pub(super) fn own_lag(&self, cx: &Context) -> Duration {
-        let Some(RunningTask { kind, started_at: since, .. }) = &self.running else { return Duration::ZERO };
-        let duration = cx.now.saturating_since(*since);
-        let is_own_fault = matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
-        if is_own_fault { duration.max(self.lag(cx)) } else { Duration::ZERO }
+        let Some(RunningTask { kind, started_at, .. }) = &self.running else { return Duration::ZERO };
+        let duration = cx.now.saturating_since(*started_at);
+        let is_specific_to_this_node =
+            matches!(kind, TaskKind::Apply | TaskKind::Restore) || duration >= STUCK_AFTER;
+        if is_specific_to_this_node { duration.max(self.lag(cx)) } else { Duration::ZERO }
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
@@ -330,8 +331,8 @@ impl Part for Executor {
 
     /// Rejects the queries on frozen copies, and queues the read-only calls in progress again, to be abandoned.
     fn handle_halt(&mut self, cx: &mut Context) {
-        if let Some((TaskKind::ReadOnly(queued), _)) = self.end(cx.now) {
-            self.push_back_unanswered(queued.into_iter());
+        if let Some((TaskKind::ReadOnly(queued_calls), _)) = self.end(cx.now) {
+            self.push_back_unanswered(queued_calls.into_iter());
         }
         for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen_queries).into_values() {
             cx.reject_request(id, Rejection::Halted);

@@ -39,14 +39,14 @@ pub(in crate::node) struct TypedSlot<S> {
     machine: OnceCell<S>,
     return_slot: Arc<ReturnSlot<S>>,
     /// `None` until lending is allowed.
-    lend: Option<LendFn<S>>,
+    lend_fn: Option<LendFn<S>>,
     /// `None` unless a job may drop the state machine.
-    release: Option<ReleaseFn<S>>,
+    release_fn: Option<ReleaseFn<S>>,
 }
 
 impl<S> TypedSlot<S> {
     pub(in crate::node) fn new(machine: S) -> TypedSlot<S> {
-        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend: None, release: None }
+        TypedSlot { machine: machine.into(), return_slot: Arc::default(), lend_fn: None, release_fn: None }
     }
 
     /// Like [`Slot::get`], with the type.
@@ -62,11 +62,11 @@ impl<S> TypedSlot<S> {
 
 impl<S: StateMachine + Send + 'static> TypedSlot<S> {
     pub(in crate::node) fn allow_release(&mut self) {
-        self.release = Some(release);
+        self.release_fn = Some(release);
     }
 
     pub(in crate::node) fn allow_lending(&mut self) {
-        self.lend = Some(lend);
+        self.lend_fn = Some(lend);
     }
 }
 
@@ -85,11 +85,11 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn allows_lending(&self) -> bool {
-        self.lend.is_some()
+        self.lend_fn.is_some()
     }
 
     fn lend(&mut self, task: ExecutorTask) -> Option<Work> {
-        let lend = self.lend?;
+        let lend = self.lend_fn?;
         Some(lend(self.machine.take()?, Arc::clone(&self.return_slot), task))
     }
 
@@ -99,7 +99,7 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
     }
 
     fn release(&mut self, dropped_first: Box<dyn Send>) -> Option<Work> {
-        let release = self.release.take()?;
+        let release = self.release_fn.take()?;
         Some(release(self.machine.take(), core::mem::take(&mut self.return_slot), dropped_first))
     }
 }
@@ -107,7 +107,7 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
 /// The place to which a job returns the state machine.
 struct ReturnSlot<S> {
     returned: Mutex<Returned<S>>,
-    is_filled: Condvar,
+    machine_returned: Condvar,
 }
 
 struct Returned<S> {
@@ -119,7 +119,7 @@ impl<S> Default for ReturnSlot<S> {
     fn default() -> ReturnSlot<S> {
         ReturnSlot {
             returned: Mutex::new(Returned { machine: None, results: Results::default() }),
-            is_filled: Condvar::new(),
+            machine_returned: Condvar::new(),
         }
     }
 }
@@ -132,7 +132,7 @@ impl<S> ReturnSlot<S> {
             if let Some(machine) = returned.machine.take() {
                 return machine;
             }
-            returned = unpoisoned(self.is_filled.wait(returned));
+            returned = unpoisoned(self.machine_returned.wait(returned));
         }
     }
 
@@ -152,7 +152,7 @@ impl<S> Drop for Loan<S> {
     fn drop(&mut self) {
         let returned = Returned { machine: self.machine.take(), results: core::mem::take(&mut self.results) };
         *lock(&self.return_slot.returned) = returned;
-        self.return_slot.is_filled.notify_one();
+        self.return_slot.machine_returned.notify_one();
     }
 }
 

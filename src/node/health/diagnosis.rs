@@ -38,7 +38,7 @@ const ONE_WAY_REVIEWS: u32 = 5;
 /// Reviews after which a node that is not ready has a problem.
 const UNREADY_REVIEWS: u32 = 60;
 /// Reviews without a write after which the earlier writes no longer show that the disk is slow.
-const WRITES_VALID_REVIEWS: u32 = 10;
+const WRITE_TIMES_TTL_REVIEWS: u32 = 10;
 /// Protocol periods after which gossip must have reached a connected node.
 const GOSSIP_PERIODS: u32 = 15;
 
@@ -47,7 +47,7 @@ const GOSSIP_PERIODS: u32 = 15;
 pub(in crate::node) struct Diagnosis {
     next_review_at: Instant,
     /// Durations of the last writes, the latest first.
-    write_times: [Duration; 3],
+    write_durations: [Duration; 3],
     /// Time at which the last one has completed.
     last_write_at: Instant,
     peers: SortedMap<NodeId, Symptoms>,
@@ -62,7 +62,7 @@ pub(in crate::node) struct Diagnosis {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Symptoms {
     /// Whether a message has arrived since the last review.
-    is_heard: bool,
+    has_sent_message: bool,
     silent_reviews: u32,
     connected_reviews: u32,
     disconnected_reviews: u32,
@@ -99,26 +99,26 @@ impl Diagnosis {
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn write_time(&self, cx: &Context) -> Duration {
-        self.write_times[0].max(cx.write_time().unwrap_or_default())
+        self.write_durations[0].max(cx.write_time().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
     pub(in crate::node) fn sync_time(&self, cx: &Context) -> Duration {
-        let fastest_time = self.write_times.into_iter().min().unwrap_or_default();
+        let fastest_time = self.write_durations.into_iter().min().unwrap_or_default();
         fastest_time.max(cx.write_time().unwrap_or_default())
     }
 
     /// Records that the write in flight has completed.
     pub(in crate::node) fn record_write(&mut self, cx: &Context) {
-        self.write_times.rotate_right(1);
-        self.write_times[0] = cx.write_time().unwrap_or_default();
+        self.write_durations.rotate_right(1);
+        self.write_durations[0] = cx.write_time().unwrap_or_default();
         self.last_write_at = cx.now;
     }
 
     /// Records that a message of a peer has arrived.
     pub(in crate::node) fn record_message(&mut self, from: NodeId) {
         if let Some(symptoms) = self.peers.get_mut(&from) {
-            symptoms.is_heard = true;
+            symptoms.has_sent_message = true;
         }
     }
 
@@ -141,9 +141,9 @@ impl Diagnosis {
         other_problems: impl Iterator<Item = Problem>,
     ) {
         self.next_review_at = cx.now.next_period(cx.election_timeout());
-        if self.last_write_at + cx.election_timeout() * WRITES_VALID_REVIEWS <= cx.now {
+        if self.last_write_at + cx.election_timeout() * WRITE_TIMES_TTL_REVIEWS <= cx.now {
             // Only the last write still counts.
-            self.write_times[1..].fill(Duration::ZERO);
+            self.write_durations[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);
         self.unready_reviews = if readiness.is_ok() { 0 } else { self.unready_reviews.saturating_add(1) };
@@ -193,7 +193,7 @@ impl Diagnosis {
         if cx.is_disk_stalled() {
             return cx.write_time().map(Problem::DiskHung);
         }
-        let fastest_write_time = self.write_times.into_iter().min()?;
+        let fastest_write_time = self.write_durations.into_iter().min()?;
         is_disk_slow(fastest_write_time, &cx.config.timing).then_some(Problem::DiskSlow(fastest_write_time))
     }
 
@@ -252,8 +252,8 @@ impl Symptoms {
     fn observe(&mut self, is_connected: bool, can_send: bool) {
         let extend_streak =
             |reviews: u32, is_present: bool| if is_present { reviews.saturating_add(1) } else { 0 };
-        self.silent_reviews = extend_streak(self.silent_reviews, !self.is_heard);
-        self.is_heard = false;
+        self.silent_reviews = extend_streak(self.silent_reviews, !self.has_sent_message);
+        self.has_sent_message = false;
         self.connected_reviews = extend_streak(self.connected_reviews, is_connected && can_send);
         self.disconnected_reviews = extend_streak(self.disconnected_reviews, !is_connected);
         if is_connected || self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
@@ -278,13 +278,18 @@ impl Symptoms {
         if self.connected_reviews >= PROBLEM_AFTER_REVIEWS && self.silent_reviews >= PROBLEM_AFTER_REVIEWS {
             return Some(Problem::Unanswered { node, address: cx.config.address.clone() });
         }
-        let is_heard = self.one_way_reviews >= ONE_WAY_REVIEWS;
-        let is_needed = is_heard || cx.is_member(node);
+        let is_one_way = self.one_way_reviews >= ONE_WAY_REVIEWS;
+        let is_needed = is_one_way || cx.is_member(node);
         if self.disconnected_reviews < PROBLEM_AFTER_REVIEWS || !is_needed {
             return None;
         }
         let address = cx.links.temporary_address(node).cloned().or_else(|| cx.address_of(node))?;
-        Some(Problem::Unreachable { node, reason: cx.links.describe(&address), address, is_heard })
+        Some(Problem::Unreachable {
+            node,
+            reason: cx.links.describe(&address),
+            address,
+            is_heard: is_one_way,
+        })
     }
 
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {

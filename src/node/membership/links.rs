@@ -81,7 +81,7 @@ impl Links {
     pub(in crate::node) fn start(seeds: &BTreeSet<PeerName>) -> Links {
         Links {
             seed_dialing: SeedDialing::Needed,
-            by_address: seeds.iter().map(|name| (name.clone(), not_yet_connected())).collect(),
+            by_address: seeds.iter().map(|address| (address.clone(), not_yet_connected())).collect(),
             foreign_addresses: BTreeSet::new(),
             ambiguous_nodes: BTreeSet::new(),
             temporary_peers: SortedMap::new(),
@@ -92,9 +92,9 @@ impl Links {
     /// Returns the address at which `node` answered last.
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
         let answering_addresses =
-            self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(name, _)| name);
+            self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(address, _)| address);
         // Prefer a link within this cluster, and then one that is up.
-        answering_addresses.min_by_key(|name| (self.is_foreign(name), self.node_at(name).is_none()))
+        answering_addresses.min_by_key(|address| (self.is_foreign(address), self.node_at(address).is_none()))
     }
 
     /// Returns the address at which `node` is connected.
@@ -104,12 +104,12 @@ impl Links {
 
     /// Returns all addresses at which `node` is connected.
     pub(in crate::node) fn addresses_in_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.addresses_in_any_cluster(node).filter(|name| !self.is_foreign(name))
+        self.addresses_in_any_cluster(node).filter(|address| !self.is_foreign(address))
     }
 
     /// Checks that `node` is connected at this address.
-    pub(in crate::node) fn reaches(&self, name: &PeerName, node: NodeId) -> bool {
-        self.node_at(name) == Some(node) && !self.is_foreign(name)
+    pub(in crate::node) fn reaches(&self, address: &PeerName, node: NodeId) -> bool {
+        self.node_at(address) == Some(node) && !self.is_foreign(address)
     }
 
     /// Returns all addresses at which a node of any cluster is connected with this ID.
@@ -117,29 +117,29 @@ impl Links {
         self.by_address
             .iter()
             .filter(move |(_, link)| link.state == LinkState::Up { node })
-            .map(|(name, _)| name)
+            .map(|(address, _)| address)
     }
 
     pub(in crate::node) fn is_ambiguous(&self, node: NodeId) -> bool {
         self.ambiguous_nodes.contains(&node)
     }
 
-    pub(in crate::node) fn is_foreign(&self, name: &PeerName) -> bool {
-        self.foreign_addresses.contains(name)
+    pub(in crate::node) fn is_foreign(&self, address: &PeerName) -> bool {
+        self.foreign_addresses.contains(address)
     }
 
     /// Records whether the node at a link has answered with another lineage. Returns whether that is a change.
-    pub(in crate::node) fn set_foreign(&mut self, name: &PeerName, is_foreign: bool) -> bool {
+    pub(in crate::node) fn set_foreign(&mut self, address: &PeerName, is_foreign: bool) -> bool {
         if is_foreign {
-            self.foreign_addresses.insert(name.clone())
+            self.foreign_addresses.insert(address.clone())
         } else {
-            self.foreign_addresses.remove(name)
+            self.foreign_addresses.remove(address)
         }
     }
 
     /// Checks that `node` was connected, and is not any more.
     pub(in crate::node) fn has_lost(&self, node: NodeId) -> bool {
-        self.address_of(node).is_some() && !self.is_reached(node)
+        self.address_of(node).is_some() && !self.is_connected(node)
     }
 
     /// Extends the time of a temporary peer that is still needed.
@@ -154,21 +154,24 @@ impl Links {
         self.by_address
             .iter()
             .filter(|(_, link)| matches!(link.state, LinkState::Up { .. }))
-            .map(|(name, _)| name)
+            .map(|(address, _)| address)
     }
 
     /// Returns the nodes that are connected.
     pub(in crate::node) fn connected_nodes(&self) -> BTreeSet<NodeId> {
-        self.connected().filter(|name| !self.is_foreign(name)).filter_map(|name| self.node_at(name)).collect()
+        self.connected()
+            .filter(|address| !self.is_foreign(address))
+            .filter_map(|address| self.node_at(address))
+            .collect()
     }
 
     /// Returns the state of each link. One that leads to another cluster counts as down.
     pub(in crate::node) fn status(&self) -> Vec<PeerStatus> {
-        let status = |(name, link): (&PeerName, &Link)| PeerStatus {
-            name: name.clone(),
+        let status = |(address, link): (&PeerName, &Link)| PeerStatus {
+            name: address.clone(),
             node: link.node,
-            state: if self.is_foreign(name) {
-                LinkState::Down { reason: self.describe(name) }
+            state: if self.is_foreign(address) {
+                LinkState::Down { reason: self.describe(address) }
             } else {
                 link.state.clone()
             },
@@ -177,15 +180,15 @@ impl Links {
     }
 
     /// Returns the node that is connected at an address.
-    pub(in crate::node) fn node_at(&self, name: &PeerName) -> Option<NodeId> {
-        let LinkState::Up { node } = &self.by_address.get(name)?.state else { return None };
+    pub(in crate::node) fn node_at(&self, address: &PeerName) -> Option<NodeId> {
+        let LinkState::Up { node } = &self.by_address.get(address)?.state else { return None };
         Some(*node)
     }
 
     /// Describes the state of a link that does not lead to the expected node.
-    pub(in crate::node) fn describe(&self, name: &PeerName) -> String {
-        match self.by_address.get(name).map(|link| &link.state) {
-            Some(_) if self.is_foreign(name) => "a node of another cluster answers there".to_owned(),
+    pub(in crate::node) fn describe(&self, address: &PeerName) -> String {
+        match self.by_address.get(address).map(|link| &link.state) {
+            Some(_) if self.is_foreign(address) => "a node of another cluster answers there".to_owned(),
             Some(LinkState::Up { node }) => format!("node {node} answers there"),
             Some(LinkState::Down { reason }) => reason.clone(),
             None => "it is not dialled".to_owned(),
@@ -225,10 +228,10 @@ impl Links {
     }
 
     /// Sets the links that lead to the wrong node.
-    pub(in crate::node) fn set_misdirected(&mut self, names: BTreeSet<PeerName>, now: Instant) {
-        self.redial_times.retain(|name, _| names.contains(name));
-        for name in names {
-            self.redial_times.entry(name).or_insert(now + REDIAL_INTERVAL);
+    pub(in crate::node) fn set_misdirected(&mut self, addresses: BTreeSet<PeerName>, now: Instant) {
+        self.redial_times.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            self.redial_times.entry(address).or_insert(now + REDIAL_INTERVAL);
         }
     }
 
@@ -237,24 +240,24 @@ impl Links {
         let due_addresses: Vec<PeerName> = self
             .redial_times
             .extract_if(.., |_, redial_at| *redial_at <= now)
-            .map(|(name, _)| name)
+            .map(|(address, _)| address)
             .collect();
-        for name in &due_addresses {
-            self.by_address.insert(name.clone(), not_yet_connected());
-            self.foreign_addresses.remove(name);
-            outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
+        for address in &due_addresses {
+            self.by_address.insert(address.clone(), not_yet_connected());
+            self.foreign_addresses.remove(address);
+            outputs.extend([Output::HangUp(address.clone()), Output::Dial(address.clone())]);
         }
         !due_addresses.is_empty()
     }
 
     /// Updates the state of a link. Returns whether the link exists.
-    pub(in crate::node) fn set_state(&mut self, name: &PeerName, state: LinkState) -> bool {
-        let Some(link) = self.by_address.get_mut(name) else { return false };
+    pub(in crate::node) fn set_state(&mut self, address: &PeerName, state: LinkState) -> bool {
+        let Some(link) = self.by_address.get_mut(address) else { return false };
         if let LinkState::Up { node } = &state {
             link.node = Some(*node);
         }
         link.state = state;
-        self.foreign_addresses.remove(name);
+        self.foreign_addresses.remove(address);
         self.update_ambiguous_nodes();
         true
     }
@@ -266,16 +269,16 @@ impl Links {
         outputs: &mut VecDeque<Output>,
     ) {
         let unwanted_addresses: Vec<PeerName> =
-            self.by_address.keys().filter(|name| !wanted_addresses.contains(*name)).cloned().collect();
-        for name in unwanted_addresses {
-            self.by_address.remove(&name);
-            self.foreign_addresses.remove(&name);
-            outputs.push_back(Output::HangUp(name));
+            self.by_address.keys().filter(|address| !wanted_addresses.contains(*address)).cloned().collect();
+        for address in unwanted_addresses {
+            self.by_address.remove(&address);
+            self.foreign_addresses.remove(&address);
+            outputs.push_back(Output::HangUp(address));
         }
-        for name in wanted_addresses {
-            if !self.by_address.contains_key(&name) {
-                self.by_address.insert(name.clone(), not_yet_connected());
-                outputs.push_back(Output::Dial(name));
+        for address in wanted_addresses {
+            if !self.by_address.contains_key(&address) {
+                self.by_address.insert(address.clone(), not_yet_connected());
+                outputs.push_back(Output::Dial(address));
             }
         }
         self.update_ambiguous_nodes();
@@ -283,7 +286,7 @@ impl Links {
 
     fn update_ambiguous_nodes(&mut self) {
         let mut seen_nodes = BTreeSet::new();
-        let nodes = self.connected().filter_map(|name| self.node_at(name));
+        let nodes = self.connected().filter_map(|address| self.node_at(address));
         self.ambiguous_nodes = nodes.filter(|node| !seen_nodes.insert(*node)).collect();
     }
 
@@ -297,7 +300,7 @@ impl Links {
     ) -> bool {
         let is_temporary_peer = self.temporary_peers.contains_key(&node);
         let is_full = self.temporary_peers.len() >= TEMPORARY_PEERS_MAX;
-        if !is_temporary_peer && (self.is_reached(node) || is_full) {
+        if !is_temporary_peer && (self.is_connected(node) || is_full) {
             return false;
         }
         self.temporary_peers.insert(
@@ -327,7 +330,7 @@ impl Links {
     }
 
     /// Checks that `node` is connected.
-    fn is_reached(&self, node: NodeId) -> bool {
+    fn is_connected(&self, node: NodeId) -> bool {
         self.connected_address_of(node).is_some()
     }
 }

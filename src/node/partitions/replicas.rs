@@ -35,14 +35,16 @@ use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
 use crate::partition::replicas::exchange::{Addressed, Exchange};
-use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
+use crate::partition::replicas::io::{
+    Answer, Output as ReplicaOutput, PartitionRequest, PartitionRequestError,
+};
 use crate::partition::replicas::traffic::{Action, Traffic};
 use crate::raft;
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
 const CHANGES_PER_TURN: usize = 500;
 /// Maximum number of replicas that are processed in one turn.
-const SETTLED_PER_TURN: usize = 2000;
+const REPLICAS_PER_TURN: usize = 2000;
 
 /// Replicas of a node, and the metadata changes that they have not processed yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -54,21 +56,21 @@ pub(in crate::node) struct ReplicaHost {
     /// Number of changed partitions that were passed on in this turn.
     changes_in_turn: usize,
     /// Number of replicas that were processed in this turn.
-    settled_in_turn: usize,
+    replicas_in_turn: usize,
     /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
     is_metadata_replaced: bool,
     /// Bytes to delete before the disk has space for records; `None` if it has.
-    missing_free_bytes: Option<u64>,
+    bytes_to_delete: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
-    released_index: Option<LogIndex>,
+    freeing_index: Option<LogIndex>,
     /// Time before which this leader does not propose an ID for the cluster again.
     next_id_proposal_at: Instant,
-    readers: Readers,
+    readers: WaitingReaders,
 }
 
 /// The sender of each request that may wait for records, whose access can end meanwhile.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Readers {
+struct WaitingReaders {
     exchanges: SortedMap<RequestId, Arc<Sender>>,
     single_requests: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
@@ -76,20 +78,20 @@ struct Readers {
 impl ReplicaHost {
     /// Starts the replicas with the logs that are on the disk.
     pub(in crate::node) fn start(config: &Config, logs: &Logs<()>) -> ReplicaHost {
-        let missing_free_bytes = logs.room().missing;
-        let start = |partitioning: &Partitioning| {
+        let bytes_to_delete = logs.room().missing;
+        let start_replicas = |partitioning: &Partitioning| {
             let mut replicas =
                 LibraryBox::new(Replicas::start(config.id, partitioning.replicas, logs.stored()));
-            replicas.set_disk_full(missing_free_bytes.is_some());
+            replicas.set_disk_full(bytes_to_delete.is_some());
             replicas
         };
-        let replicas = config.partitioning.as_ref().map(start);
-        ReplicaHost { replicas, missing_free_bytes, ..ReplicaHost::default() }
+        let replicas = config.partitioning.as_ref().map(start_replicas);
+        ReplicaHost { replicas, bytes_to_delete, ..ReplicaHost::default() }
     }
 
     /// Accepts no records until this many bytes are deleted, or the store has free space again.
     pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
-        self.missing_free_bytes = Some(missing_bytes);
+        self.bytes_to_delete = Some(missing_bytes);
         if let Some(replicas) = &mut self.replicas {
             replicas.set_disk_full(true);
         }
@@ -97,12 +99,12 @@ impl ReplicaHost {
 
     /// Checks whether enough was deleted from a full disk, so that a snapshot frees the space.
     pub(in crate::node) fn waits_for_snapshot(&self) -> bool {
-        self.missing_free_bytes == Some(0)
+        self.bytes_to_delete == Some(0)
     }
 
     /// Checks whether replicas wait until enough was deleted from a full disk.
     pub(in crate::node) fn is_full_for_records(&self) -> bool {
-        self.replicas.is_some() && self.missing_free_bytes.is_some()
+        self.replicas.is_some() && self.bytes_to_delete.is_some()
     }
 
     /// Checks whether replicas have more work than fits into one turn.
@@ -124,9 +126,9 @@ impl ReplicaHost {
     }
 
     /// Records the wall clock, from which the replicas know the age of records.
-    pub(in crate::node) fn on_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
+    pub(in crate::node) fn on_wall_clock(&mut self, now: Instant, wall_clock: WallSeconds) {
         if let Some(replicas) = &mut self.replicas {
-            replicas.note_wall_clock(now, wall);
+            replicas.note_wall_clock(now, wall_clock);
         }
     }
 
@@ -162,11 +164,11 @@ impl ReplicaHost {
 
     /// Carries out the outputs of the replicas. Returns whether the Raft log may have new entries.
     pub(in crate::node) fn drain(&mut self, cx: &mut Context, controller_host: &ControllerHost) -> bool {
-        let ReplicaHost { replicas: Some(replicas), settled_in_turn, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), replicas_in_turn, .. } = self else {
             return false;
         };
-        let budget = Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled_in_turn;
-        *settled_in_turn += replicas.settle_some(cx.now, budget);
+        let budget = Knob::PartitionsPerStep.or(REPLICAS_PER_TURN) - *replicas_in_turn;
+        *replicas_in_turn += replicas.settle_some(cx.now, budget);
         let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
             let output = match action {
@@ -177,15 +179,15 @@ impl ReplicaHost {
                 Action::Other(output) => output,
             };
             match output {
-                Wanted::Change(change) => cx.gate.change_log(change),
-                Wanted::Send { to, message } => {
+                ReplicaOutput::Change(change) => cx.gate.change_log(change),
+                ReplicaOutput::Send { to, message } => {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
-                Wanted::Propose(alterations) => {
+                ReplicaOutput::Propose(alterations) => {
                     let has_leader = propose_alterations(cx, controller_host, alterations);
                     has_proposed |= has_leader;
                 }
-                Wanted::Reply { request, answer } => {
+                ReplicaOutput::Reply { request, answer } => {
                     let reader = self.readers.single_requests.remove(&request);
                     let has_lost_access =
                         reader.is_some_and(|(sender, partition)| !may_still_read(cx, &sender, partition));
@@ -195,7 +197,7 @@ impl ReplicaHost {
                         reply_to_partition_request(cx, request, answer);
                     }
                 }
-                Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
+                ReplicaOutput::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
         answer_exchanges(cx, replicas, &mut self.readers);
@@ -207,21 +209,21 @@ impl ReplicaHost {
     /// So deleted bytes count towards the next snapshot. On a full disk, a snapshot begins as soon as enough was
     /// deleted, and the replicas accept records again after it. Returns whether a snapshot may be due.
     pub(in crate::node) fn release_deleted(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
-        let ReplicaHost { replicas: Some(replicas), missing_free_bytes, released_index, .. } = self else {
+        let ReplicaHost { replicas: Some(replicas), bytes_to_delete, freeing_index, .. } = self else {
             return false;
         };
         let deleted_bytes = replicas.take_deleted();
         cx.applied_bytes = cx.applied_bytes.saturating_add(deleted_bytes);
-        *missing_free_bytes =
-            missing_free_bytes.map(|missing_bytes| missing_bytes.saturating_sub(deleted_bytes));
-        let has_deleted_enough = *missing_free_bytes == Some(0);
+        *bytes_to_delete = bytes_to_delete.map(|missing_bytes| missing_bytes.saturating_sub(deleted_bytes));
+        let has_deleted_enough = *bytes_to_delete == Some(0);
         if has_deleted_enough {
-            let released_until = *released_index.get_or_insert(cx.applied);
-            let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
-            if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| released_until <= snapshot.at.index)
+            let snapshot_index_min = *freeing_index.get_or_insert(cx.applied);
+            let is_snapshot_durable = !matches!(snapshots.task, Some(SnapshotTask::Recording));
+            if is_snapshot_durable
+                && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot_index_min <= snapshot.at.index)
             {
-                *missing_free_bytes = None;
-                *released_index = None;
+                *bytes_to_delete = None;
+                *freeing_index = None;
                 replicas.set_disk_full(false);
                 return false;
             }
@@ -230,7 +232,7 @@ impl ReplicaHost {
     }
 
     pub(in crate::node) fn propagate_metadata_changes(&mut self, cx: &Context) {
-        let session = own_session(cx);
+        let node_epoch = own_node_epoch(cx);
         let ReplicaHost { replicas: Some(replicas), changed_partitions, is_metadata_replaced, .. } = self
         else {
             return;
@@ -238,10 +240,10 @@ impl ReplicaHost {
         let metadata = cx.cluster_state.metadata();
         replicas.note_cluster(cx.cluster_state.id());
         replicas.set_feature_level(metadata.feature_level());
-        if let Some(session) = session
-            && replicas.session() != Some(session)
+        if let Some(node_epoch) = node_epoch
+            && replicas.session() != Some(node_epoch)
         {
-            changed_partitions.extend(replicas.begin(session, metadata));
+            changed_partitions.extend(replicas.begin(node_epoch, metadata));
         } else if *is_metadata_replaced {
             changed_partitions.extend(replicas.all(metadata));
         }
@@ -332,25 +334,25 @@ impl ReplicaHost {
 
 impl Part for ReplicaHost {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let next_id_proposal_at = lacks_id(cx).then_some(self.next_id_proposal_at);
+        let next_id_proposal_at = must_propose_cluster_id(cx).then_some(self.next_id_proposal_at);
         self.replicas.as_ref()?.deadline().into_iter().chain(next_id_proposal_at).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(replicas) = &mut self.replicas else { return };
         replicas.handle_timeout(cx.now);
-        if lacks_id(cx) && self.next_id_proposal_at <= cx.now {
+        if must_propose_cluster_id(cx) && self.next_id_proposal_at <= cx.now {
             self.next_id_proposal_at = cx.now + cx.election_timeout();
             // With 48 bits, every JSON parser keeps the ID in a position exactly.
-            let id = random_cluster_id(cx.seed);
-            cx.handle_raft(raft::Input::Note(ControlEntry::Identify(id).seal(cx.cluster_time())));
+            let cluster_id = random_cluster_id(cx.seed);
+            cx.handle_raft(raft::Input::Note(ControlEntry::Identify(cluster_id).seal(cx.cluster_time())));
         }
     }
 
     /// Begins a turn: the limits on partitions and replicas start again from zero.
     fn begin_turn(&mut self, _: &mut Context) {
         self.changes_in_turn = 0;
-        self.settled_in_turn = 0;
+        self.replicas_in_turn = 0;
     }
 
     fn handle_raft_started(&mut self, _: &mut Context) {
@@ -387,9 +389,9 @@ impl Part for ReplicaHost {
 
     /// Accepts records again, because space was freed outside of the node.
     fn handle_space_freed(&mut self, _: &mut Context) {
-        let ReplicaHost { replicas, missing_free_bytes, released_index, .. } = self;
-        *missing_free_bytes = None;
-        *released_index = None;
+        let ReplicaHost { replicas, bytes_to_delete, freeing_index, .. } = self;
+        *bytes_to_delete = None;
+        *freeing_index = None;
         if let Some(replicas) = replicas {
             replicas.set_disk_full(false);
         }
@@ -400,7 +402,7 @@ impl Part for ReplicaHost {
         let Some(mut replicas) = self.replicas.take() else { return };
         replicas.abandon();
         while let Some(output) = replicas.poll() {
-            if let Wanted::Reply { request, answer } = output {
+            if let ReplicaOutput::Reply { request, answer } = output {
                 reply_to_partition_request(cx, request, answer);
             }
         }
@@ -409,7 +411,7 @@ impl Part for ReplicaHost {
 }
 
 /// Returns whether this node leads a cluster that needs an ID.
-fn lacks_id(cx: &Context) -> bool {
+fn must_propose_cluster_id(cx: &Context) -> bool {
     // From the level `LINEAGE` on, the lineage supplies the ID.
     cx.cluster_state.id().is_none()
         && (CLUSTER_ID..LINEAGE).contains(&cx.metadata().feature_level())
@@ -417,7 +419,7 @@ fn lacks_id(cx: &Context) -> bool {
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.
-pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
+pub(super) fn own_node_epoch(cx: &Context) -> Option<NodeEpoch> {
     let record = cx.metadata().node(cx.config.id)?;
     let is_this_process = record.token == cx.own_member_record().token && record.boot == cx.boot;
     is_this_process.then_some(record.epoch)
@@ -468,7 +470,7 @@ fn reply_to_partition_request(
 }
 
 /// Sends the replies to exchanges. The budget for settling has already limited their bytes.
-fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Readers) {
+fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut WaitingReaders) {
     while let Some((id, exchanged)) = replicas.poll_exchanged(|id, partition| {
         readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))
     }) {

@@ -28,10 +28,10 @@ const RETRY_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
-    next_position: u64,
-    running: Option<Measurement>,
+    next_measurement_position: u64,
+    running_measurement: Option<Measurement>,
     /// The task of that measurement, until the driver takes it.
-    task: Option<Upkeep>,
+    task_for_driver: Option<Upkeep>,
     /// Results of the last measurement.
     capacity: Option<Capacity>,
     log_sizes: SortedMap<PartitionId, u64>,
@@ -44,49 +44,51 @@ pub(in crate::node) struct DiskSpace {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Measurement {
     /// Position at which it began.
-    from: u64,
+    start_position: u64,
     is_for_query: bool,
 }
 
 impl DiskSpace {
     pub(in crate::node) fn is_measuring(&self) -> bool {
-        self.running.is_some()
+        self.running_measurement.is_some()
     }
 
     /// Begins a measurement if one is due.
     pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
         let start_position = replicas.written_total();
-        if self.is_measuring() || (start_position < self.next_position && !self.is_query_waiting) {
+        if self.is_measuring() || (start_position < self.next_measurement_position && !self.is_query_waiting)
+        {
             return;
         }
-        self.running = Some(Measurement { from: start_position, is_for_query: self.is_query_waiting });
+        self.running_measurement = Some(Measurement { start_position, is_for_query: self.is_query_waiting });
         let logs = self.query.iter().flat_map(|(_, query)| query.partitions()).collect();
-        self.task = Some(Upkeep::Measure { logs });
+        self.task_for_driver = Some(Upkeep::Measure { logs });
     }
 
     pub(in crate::node) fn take_task(&mut self) -> Option<Upkeep> {
-        self.task.take()
+        self.task_for_driver.take()
     }
 
     /// Handles the result of that task. Returns the limit for the replicas.
     pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
-        let Measurement { from: start_position, is_for_query } = self.running.take().unwrap_or_default();
+        let Measurement { start_position, is_for_query } =
+            self.running_measurement.take().unwrap_or_default();
         if is_for_query {
             self.is_query_waiting = false;
         }
         self.capacity = space.and_then(|space| space.capacity);
         self.log_sizes = space.iter().flat_map(|space| space.sizes.iter().copied()).collect();
         let Some(space) = space else {
-            self.next_position = start_position + RETRY_BYTES;
+            self.next_measurement_position = start_position + RETRY_BYTES;
             return None;
         };
         if space.shortage.is_some() {
             // The first records after a full disk wait for a measurement.
-            self.next_position = start_position;
+            self.next_measurement_position = start_position;
             return Some(start_position);
         }
         let bytes_until_next = space.step_bytes.min(space.writable_bytes / 2).max(1);
-        self.next_position = start_position.saturating_add(bytes_until_next);
+        self.next_measurement_position = start_position.saturating_add(bytes_until_next);
         Some(start_position.saturating_add(space.writable_bytes))
     }
 

@@ -163,8 +163,8 @@ impl Durable {
         self.check(source)?;
         let mut snapshot = self.snapshot.clone().ok_or(StartError::SnapshotMissing)?;
         let boot = self.boot_after_loss(node, &snapshot, wall_clock)?;
-        let mut members = snapshot.membership.clone();
-        let mut final_membership = members.of_survivor(node);
+        let mut old_membership = snapshot.membership.clone();
+        let mut final_membership = old_membership.of_survivor(node);
         let superseded_by = self.superseded();
         // The mark of a stop is the last entry.
         let unmarked_log =
@@ -173,8 +173,8 @@ impl Durable {
         for Entry { at, content } in unmarked_log.iter().cloned() {
             let content = match content {
                 Content::Change(change) => {
-                    members = members.after(&change, at.term).unwrap_or(members);
-                    final_membership = final_membership.with_removed(&members.of_survivor(node));
+                    old_membership = old_membership.after(&change, at.term).unwrap_or(old_membership);
+                    final_membership = final_membership.with_removed(&old_membership.of_survivor(node));
                     // The change concerns only members that are gone, so an empty entry takes its place.
                     Content::Command(Bytes::new())
                 }
@@ -195,12 +195,12 @@ impl Durable {
             )
         };
         let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND));
-        let resumes_at = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
-        let known_members = members.members().chain(members.suspended().keys().copied());
+        let resume_index = LogIndex::new(leap_past(last_position.index.next().value(), INDEXES_PER_SECOND));
+        let known_members = old_membership.members().chain(old_membership.suspended().keys().copied());
         let succession =
             Succession { origin, new_id, after: superseding_generation, members: known_members.collect() };
         let mut index = last_position.index;
-        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::encode_resumption(resumes_at)] {
+        for mark in [marks::encode(marks::SUCCESSION, &succession), marks::encode_resumption(resume_index)] {
             index = index.next();
             entries.push(Entry::of_command(Position { index, term }, mark));
         }
@@ -214,7 +214,7 @@ impl Durable {
         };
         Ok(ForcedRecovery {
             batch,
-            members,
+            members: old_membership,
             last: last_position.index,
             last_term: last_position.term,
             commit: self.hard_state.commit,
@@ -259,11 +259,11 @@ impl ForcedRecovery {
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
         let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
-        let resumes_at = marks::resumption(entries)?;
+        let resume_index = marks::resumption(entries)?;
         let succession = marks::succession(entries)?;
         // The node draws the real nonce when it starts.
         let nonce = 0;
-        cluster_state.begin_generation(resumes_at, node, &succession, nonce);
+        cluster_state.begin_generation(resume_index, node, &succession, nonce);
         cluster_state.lineage()
     }
 
@@ -311,22 +311,23 @@ pub(super) fn complete(
     recovered_log: Recovered,
 ) -> Result<Recovered, StartError> {
     let own_id = cx.config.id;
-    let resumes_at = marks::resumption(&recovered_log.entries);
+    let resumption = marks::resumption(&recovered_log.entries);
     // A recovery also applies entries that are not known to be committed.
-    check_log_versions(rules, &recovered_log, resumes_at.is_some())?;
+    check_log_versions(rules, &recovered_log, resumption.is_some())?;
     let is_alone = recovered_log.snapshot.membership.members().eq([own_id]);
     if !is_alone {
         return Ok(recovered_log);
     }
-    let Some(resume_index) = resumes_at else { return Ok(recovered_log) };
+    let Some(resume_index) = resumption else { return Ok(recovered_log) };
     recovered_log.clone().check(own_id)?;
     let Recovered { snapshot, hard_state, entries } = recovered_log;
     let mut cluster_state = restore_machine(&snapshot, state_machine)?;
     let database = cx.jobs.database.clone();
-    let last_position = entries.last().map_or(snapshot.at, |last| last.at);
-    let last = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
+    let last_position = entries.last().map_or(snapshot.at, |last_unmarked_index| last_unmarked_index.at);
+    let last_unmarked_index = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
-        && let Some(gap) = database.begin_recovery(last, resume_index).map_err(DatabaseError::from)?
+        && let Some(gap) =
+            database.begin_recovery(last_unmarked_index, resume_index).map_err(DatabaseError::from)?
     {
         return Err(DatabaseError::Gap(gap).into());
     }
@@ -360,9 +361,9 @@ pub(super) fn complete(
         let nonce = saturating_u32(cx.seed.stream("generation", 0).draw() >> u32::BITS);
         cluster_state.begin_generation(resume_index, own_id, &succession, nonce);
     }
-    let survivor_result =
+    let removal_result =
         catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, state_machine));
-    survivor_result.map_err(|panic| apply_failure(resume_index, cluster_state.version(), panic))?;
+    removal_result.map_err(|panic| apply_failure(resume_index, cluster_state.version(), panic))?;
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
@@ -395,8 +396,8 @@ fn apply_all(
     machine: &mut dyn StateMachine,
 ) -> Result<(), StateMachineFailure> {
     for (at, command) in commands(entries) {
-        let applied = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
-        applied.map_err(|panic| apply_failure(at.index, cluster_state.version(), panic))?;
+        let apply_result = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
+        apply_result.map_err(|panic| apply_failure(at.index, cluster_state.version(), panic))?;
     }
     Ok(())
 }

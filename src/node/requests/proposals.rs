@@ -42,7 +42,7 @@ pub(in crate::node) struct Proposals {
     were_databases_full: bool,
     last_forwarded_number: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
-    forwarded: SortedMap<RequestId, (NodeId, CallId)>,
+    forwarders: SortedMap<RequestId, (NodeId, CallId)>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -56,8 +56,8 @@ impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_forwarded_number += 1;
-        let id = compat::ids::forwarded(self.last_forwarded_number);
-        self.forwarded.insert(id, (from, call));
+        let id = compat::ids::forwarders(self.last_forwarded_number);
+        self.forwarders.insert(id, (from, call));
         id
     }
 
@@ -146,8 +146,8 @@ impl Proposals {
         if holds_proposals_until(cx).is_some() {
             return;
         }
-        let in_flight = self.appended.len();
-        let Some((queued, queued_bytes)) = self.queued.take_due(cx.now, in_flight) else { return };
+        let appended_count = self.appended.len();
+        let Some((queued, queued_bytes)) = self.queued.take_due(cx.now, appended_count) else { return };
         let time = cx.cluster_time();
         // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
         let mut buffer = BytesMut::with_capacity(queued_bytes.min(2 * PROPOSAL_BYTES_MAX));
@@ -228,7 +228,7 @@ impl Proposals {
     /// Answers a request of a caller of this node, or of another node that has forwarded it.
     pub(in crate::node) fn answer(&mut self, cx: &mut Context, id: RequestId, reply: Reply) {
         self.throttle.on_answered(id);
-        match self.forwarded.remove(&id) {
+        match self.forwarders.remove(&id) {
             Some((node, call)) => {
                 cx.send_to(node, PeerMessage::Forwarded { call, reply: Box::new(reply) });
             }

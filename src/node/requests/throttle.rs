@@ -42,9 +42,9 @@ const COUNT_SCALE: u32 = 16;
 pub(in crate::node) struct Throttle {
     held_commands: VecDeque<HeldCommand>,
     /// Commands that were let through, and are not answered yet, with the disk space that each may take.
-    released_costs: SortedMap<RequestId, u64>,
+    released_disk_bytes_by_id: SortedMap<RequestId, u64>,
     /// Sum of that disk space.
-    released_cost: u64,
+    released_disk_bytes: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
     /// Time that the state machine has recently spent on commands. It decays by a quarter with each measurement.
@@ -92,24 +92,27 @@ impl Throttle {
         let window_max = usize::try_from(window_duration_max.as_nanos() / self.cost().as_nanos().max(1))
             .unwrap_or(usize::MAX);
         let window = self.window.unwrap_or(FIRST_WINDOW);
-        let wanted_window = (self.released_costs.len() + self.held_commands.len()).saturating_mul(2);
+        let wanted_window =
+            (self.released_disk_bytes_by_id.len() + self.held_commands.len()).saturating_mul(2);
         let grown_window = wanted_window.clamp(window, window.saturating_mul(2));
         self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
     }
 
     /// Takes the next command, if it fits into the window beside the `timer_count` in flight.
     pub(super) fn release(&mut self, cx: &Context, timer_count: u32) -> Option<(RequestId, Submitted)> {
-        if self.held_commands.is_empty() || self.released_costs.len() >= self.window.unwrap_or(FIRST_WINDOW) {
+        if self.held_commands.is_empty()
+            || self.released_disk_bytes_by_id.len() >= self.window.unwrap_or(FIRST_WINDOW)
+        {
             return None;
         }
         if !majority_keeps_up(cx) || !self.has_space_after_timers(cx, timer_count) {
             return None;
         }
         let HeldCommand { id, submitted, .. } = self.held_commands.pop_front()?;
-        let cost = cx.database.cost(submitted.proposal.length());
-        self.released_cost += cost;
-        if let Some(replaced_cost) = self.released_costs.insert(id, cost) {
-            self.released_cost -= replaced_cost;
+        let disk_bytes = cx.database.cost(submitted.proposal.length());
+        self.released_disk_bytes += disk_bytes;
+        if let Some(replaced_disk_bytes) = self.released_disk_bytes_by_id.insert(id, disk_bytes) {
+            self.released_disk_bytes -= replaced_disk_bytes;
         }
         Some((id, submitted))
     }
@@ -124,20 +127,20 @@ impl Throttle {
     /// Returns whether a database has space for one more call after so many timers, beside the commands in flight.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
         // A timer takes as much space as a command without bytes.
-        let timer_cost = cx.database.cost(0);
-        cx.database.admits_after(self.released_cost + u64::from(timer_count) * timer_cost)
+        let timer_disk_bytes = cx.database.cost(0);
+        cx.database.admits_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
     }
 
-    /// Takes a command that has waited too long, or any command if `takes_any`.
-    pub(super) fn take_abandoned(&mut self, now: Instant, takes_any: bool) -> Option<RequestId> {
+    /// Takes a command that has waited too long, or any command if `ignores_age`.
+    pub(super) fn take_abandoned(&mut self, now: Instant, ignores_age: bool) -> Option<RequestId> {
         self.held_commands
-            .pop_front_if(|command| takes_any || command.held_since + WAIT_MAX <= now)
+            .pop_front_if(|command| ignores_age || command.held_since + WAIT_MAX <= now)
             .map(|command| command.id)
     }
 
     pub(super) fn on_answered(&mut self, id: RequestId) {
-        if let Some(cost) = self.released_costs.remove(&id) {
-            self.released_cost -= cost;
+        if let Some(disk_bytes) = self.released_disk_bytes_by_id.remove(&id) {
+            self.released_disk_bytes -= disk_bytes;
         }
     }
 

@@ -43,7 +43,7 @@ use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
 
 /// Delay after a snapshot that had no space, or could not be read back.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
@@ -87,7 +87,7 @@ pub(super) struct Snapshots {
     /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
     is_store_full: bool,
     /// Last entry that the log still has from when the disk became full. An earlier snapshot says nothing about the space for the state.
-    full_log_index: LogIndex,
+    last_index_when_full: LogIndex,
     /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
     /// The space of the log at that time, until the disk is no longer full.
@@ -117,21 +117,21 @@ struct RefusedSnapshot {
 /// All nodes apply the same entries. With the same first limit, they would also build all snapshots at the same time,
 /// and every write would wait for busy disks and processors. With different ones, a majority is free to go on. The
 /// reversed bits of consecutive IDs are spread evenly.
-fn first_limit(limit: u64, node: NodeId) -> u64 {
+fn staggered_first_limit(limit: u64, node: NodeId) -> u64 {
     let reduction = (u128::from(limit) * u128::from(node.value().reverse_bits())) >> u64::BITS;
     limit - u64::try_from(reduction).unwrap_or_default()
 }
 
 impl Snapshots {
     /// Begins with what an earlier process found. On a full disk, the space of deleted data is to be released at once.
-    pub(super) fn start(free_space: Room, entries: &[Entry]) -> Snapshots {
-        let was_log_full = free_space.missing.is_some();
-        let is_store_full = was_log_full || free_space.lacks_snapshot;
-        let full_log_index = entries.last().map_or(LogIndex::default(), |last| last.at.index);
+    pub(super) fn start(disk_space: Room, entries: &[Entry]) -> Snapshots {
+        let was_log_full = disk_space.missing.is_some();
+        let is_store_full = was_log_full || disk_space.lacks_snapshot;
+        let last_index_when_full = entries.last().map_or(LogIndex::default(), |last| last.at.index);
         Snapshots {
             is_wanted: is_store_full,
             is_store_full,
-            full_log_index,
+            last_index_when_full,
             was_log_full,
             ..Snapshots::default()
         }
@@ -152,7 +152,7 @@ impl Snapshots {
         self.is_wanted = true;
         self.is_store_full = true;
         self.was_log_full = true;
-        self.full_log_index = cx.last_index();
+        self.last_index_when_full = cx.last_index();
         self.space_budget = space_for_entries.map(|free_bytes| SpaceBudget { left: free_bytes, used: 0 });
     }
 
@@ -162,7 +162,7 @@ impl Snapshots {
             persist.entries.first().map(|first| LogIndex::new(first.at.index.value() - 1));
         let snapshot_index = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index);
         if let Some(last_kept_index) = snapshot_index.or(before_first_entry) {
-            self.full_log_index = self.full_log_index.min(last_kept_index);
+            self.last_index_when_full = self.last_index_when_full.min(last_kept_index);
         }
     }
 
@@ -174,7 +174,7 @@ impl Snapshots {
     /// Counts a command at this index against that space, unless it was in the log at the start.
     pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
         if let Some(space_budget) = &mut self.space_budget
-            && index > self.full_log_index
+            && index > self.last_index_when_full
         {
             space_budget.take(to_u64(length) + ENTRY_OVERHEAD_BYTES);
         }
@@ -203,7 +203,7 @@ impl Snapshots {
     /// Records that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
         if self.is_store_full {
-            self.retry_at = self.retry_at.map(|retry_at| retry_at.min(now + BACKOFF.min));
+            self.retry_at = self.retry_at.map(|retry_at| retry_at.min(now + RETRY_BACKOFF.min));
         }
     }
 
@@ -273,12 +273,13 @@ impl Snapshots {
         // A snapshot is only worth its cost when the log is much larger than the state.
         let log_bytes_max = bytes_max.max(state_bytes.saturating_mul(2));
         let is_first_snapshot = cx.stats.snapshots_built == 0;
-        let staggered = |limit| if is_first_snapshot { first_limit(limit, cx.config.id) } else { limit };
+        let staggered =
+            |limit| if is_first_snapshot { staggered_first_limit(limit, cx.config.id) } else { limit };
         let is_log_long = entries_since_snapshot >= staggered(limits.snapshot_entries).max(1)
             || cx.applied_bytes >= staggered(log_bytes_max);
         let is_due = is_log_long || self.is_wanted;
-        let is_early = self.is_store_full && applied_index < self.full_log_index;
-        let must_wait = is_early || self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
+        let is_below_index_when_full = self.is_store_full && applied_index < self.last_index_when_full;
+        let must_wait = is_below_index_when_full || self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
         self.task.is_none() && entries_since_snapshot > 0 && is_due && !must_wait
     }
 
@@ -324,7 +325,7 @@ impl Snapshots {
         // operator has freed some.
         let has_failed_before = self.failed_state_bytes > 0;
         let is_as_large_as_failed = has_failed_before && snapshot.state.len() >= self.failed_state_bytes;
-        if self.is_store_full && is_as_large_as_failed && self.backoff < BACKOFF.max {
+        if self.is_store_full && is_as_large_as_failed && self.backoff < RETRY_BACKOFF.max {
             cx.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
         }
@@ -379,7 +380,7 @@ impl Snapshots {
             self.task = None;
             let recorded_index = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
             let awaits_store = is_full_for_records || (self.was_log_full && self.space_budget.is_some());
-            if recorded_index >= Some(self.full_log_index) && !awaits_store {
+            if recorded_index >= Some(self.last_index_when_full) && !awaits_store {
                 self.is_store_full = false;
                 self.space_budget = None;
             }
@@ -404,7 +405,7 @@ impl Snapshots {
     }
 
     fn postpone_snapshot(&mut self, cx: &Context) {
-        self.backoff = BACKOFF.after(self.backoff);
+        self.backoff = RETRY_BACKOFF.after(self.backoff);
         self.task = None;
         self.is_wanted = true;
         self.retry_at = Some(cx.now + self.backoff);
@@ -451,7 +452,10 @@ impl Part for Snapshots {
         self.failed_state_bytes = 0;
         self.space_budget = None;
         self.retry_soon_if_full(cx.now);
-        if cx.snapshot.as_ref().is_some_and(|latest_snapshot| latest_snapshot.at.index >= self.full_log_index)
+        if cx
+            .snapshot
+            .as_ref()
+            .is_some_and(|latest_snapshot| latest_snapshot.at.index >= self.last_index_when_full)
         {
             self.is_store_full = false;
         }

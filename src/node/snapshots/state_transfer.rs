@@ -59,7 +59,7 @@ const ATTEMPTS_BEFORE_LEADER: u32 = 3;
 /// Longest timeout of a request, in election timeouts.
 const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// Number of requests without progress after which the node tries a voter other than the leader.
-const ATTEMPTS_AT_LEADER: u32 = 12;
+const ATTEMPTS_BEFORE_OTHER_VOTER: u32 = 12;
 /// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
 const STALLED_FACTOR: u32 = 4;
 
@@ -71,9 +71,9 @@ pub(in crate::node) struct StateTransfer {
     /// The round that is running.
     running_round: Option<RoundKind>,
     /// Index of the durable snapshot.
-    checkpoint: LogIndex,
+    checkpoint_index: LogIndex,
     /// Index up to which the database was ahead of the node when it was checked. Queries wait for it.
-    head: LogIndex,
+    database_index: LogIndex,
     transfer: Option<Transfer>,
     /// Number of the last request.
     request_number: u64,
@@ -96,18 +96,18 @@ enum RoundKind {
 struct Transfer {
     gap: StateGap,
     source: Option<NodeId>,
-    #[serde(serialize_with = "write_request")]
+    #[serde(serialize_with = "serialize_request")]
     request: Bytes,
     /// The answer to it, until a job stores it.
     chunk: Option<StateChunk>,
     /// Time at which the request is sent, unless it is answered.
     next_send_at: Option<Instant>,
     /// Time at which it was first sent.
-    sent_at: Instant,
+    first_sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     attempts: u32,
     /// Bytes received so far.
-    bytes: u64,
+    received_bytes: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -118,24 +118,25 @@ struct StateChunk {
 }
 
 /// Redacts a request as in the result of a round, because a replay compares the two.
-fn write_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
     payload::plain(request, serializer)
 }
 
 impl StateTransfer {
     /// Returns why the node is fetching its state, and the bytes that it has received.
     pub(in crate::node) fn progress(&self) -> Option<(StateGap, u64)> {
-        self.transfer.as_ref().map(|transfer| (transfer.gap, transfer.bytes))
+        self.transfer.as_ref().map(|transfer| (transfer.gap, transfer.received_bytes))
     }
 
     /// Returns whether the database is at the applied index, so that a view of it may be used.
     pub(in crate::node) fn is_current(&self, cx: &Context) -> bool {
-        !cx.lacks_state && self.head <= cx.applied
+        !cx.lacks_state && self.database_index <= cx.applied
     }
 
     /// Records that the latest snapshot is durable.
     pub(in crate::node) fn record_checkpoint(&mut self, cx: &Context) {
-        self.checkpoint = cx.snapshot.as_ref().map_or(self.checkpoint, |snapshot| snapshot.at.index);
+        self.checkpoint_index =
+            cx.snapshot.as_ref().map_or(self.checkpoint_index, |snapshot| snapshot.at.index);
         if cx.lacks_state {
             self.maintain_soon(cx);
         }
@@ -154,10 +155,10 @@ impl StateTransfer {
     /// Returns the next round, and counts it as running.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
         // Until the snapshot is durable, a restart would need the state of the one before.
-        let should_check = cx.lacks_state && self.checkpoint >= cx.applied;
-        self.running_round = Some(if should_check { RoundKind::Check } else { RoundKind::Maintain });
+        let should_check_state = cx.lacks_state && self.checkpoint_index >= cx.applied;
+        self.running_round = Some(if should_check_state { RoundKind::Check } else { RoundKind::Maintain });
         self.next_round_at = cx.now + MAINTENANCE_INTERVAL;
-        let chunk = if should_check && let Some(transfer) = &mut self.transfer {
+        let chunk = if should_check_state && let Some(transfer) = &mut self.transfer {
             transfer.chunk.take()
         } else {
             None
@@ -166,9 +167,9 @@ impl StateTransfer {
         Maintenance {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
-            checkpoint: self.checkpoint,
+            checkpoint: self.checkpoint_index,
             is_first_write_durable: cx.gate.is_boot_durable(),
-            check_up_to_index: should_check.then(|| cx.last_index()),
+            check_up_to_index: should_check_state.then(|| cx.last_index()),
             chunk: chunk.map(|StateChunk { source, bytes }| (source, bytes)),
         }
     }
@@ -180,37 +181,37 @@ impl StateTransfer {
             return false;
         }
         let Some(Round { report, resources, request }) = round else { return false };
-        self.head = report.head;
+        self.database_index = report.head;
         if let Some(transfer) = &mut self.transfer
             && let Some((bytes, _)) = report.stored
         {
-            transfer.bytes += bytes;
+            transfer.received_bytes += bytes;
         }
         let Some(gap) = report.gap else {
             cx.lacks_state = false;
-            if let Some(Transfer { source, bytes, .. }) = self.transfer.take() {
+            if let Some(Transfer { source, received_bytes, .. }) = self.transfer.take() {
                 // The source releases its view when it sees this request.
                 self.request_number += 1;
                 if let Some(source) = source {
                     send(cx, source, StateMessage::Request(self.request_number, request.clone()));
                 }
-                cx.emit_event(Event::StateFetched { bytes });
+                cx.emit_event(Event::StateFetched { bytes: received_bytes });
             }
             return true;
         };
         let transfer = self.transfer.get_or_insert_with(|| {
             cx.emit_event(Event::FetchingState(gap));
             // A copy continues after a restart.
-            let bytes = resources.copied_bytes;
+            let received_bytes = resources.copied_bytes;
             Transfer {
                 gap,
                 source: report.source,
                 request: Bytes::new(),
                 chunk: None,
                 next_send_at: None,
-                sent_at: cx.now,
+                first_sent_at: cx.now,
                 attempts: 0,
-                bytes,
+                received_bytes,
             }
         });
         transfer.gap = gap;
@@ -219,9 +220,9 @@ impl StateTransfer {
         if resources.has_more {
             self.next_round_at = cx.now;
         }
-        if let Some((_, delay)) = report.stored {
+        if let Some((_, rate_limit_delay)) = report.stored {
             transfer.attempts = 0;
-            transfer.next_send_at = Some(cx.now.max(transfer.sent_at + delay));
+            transfer.next_send_at = Some(cx.now.max(transfer.first_sent_at + rate_limit_delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // The source does not read a request whose number it has served.
             if has_request_changed && transfer.attempts > 0 {
@@ -231,7 +232,7 @@ impl StateTransfer {
                 cx.now + cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_BEFORE_LEADER),
             );
             // The leader answers, but offers nothing. Perhaps it cannot read its database.
-            if transfer.attempts >= ATTEMPTS_AT_LEADER
+            if transfer.attempts >= ATTEMPTS_BEFORE_OTHER_VOTER
                 && gap != StateGap::Ahead
                 && let Some(other_voter) = other_source(cx)
             {
@@ -258,17 +259,17 @@ impl StateTransfer {
         };
         if transfer.attempts == 0 {
             self.request_number += 1;
-            transfer.sent_at = cx.now;
+            transfer.first_sent_at = cx.now;
         }
         let backoff = Backoff::new(cx.election_timeout(), cx.election_timeout() * TIMEOUT_FACTOR_MAX);
         transfer.next_send_at = Some(cx.now + backoff.after_retries(transfer.attempts));
         transfer.attempts = transfer.attempts.saturating_add(1);
         send(cx, source, StateMessage::Request(self.request_number, transfer.request.clone()));
         if transfer.gap == StateGap::Ahead
-            && self.head > cx.applied
+            && self.database_index > cx.applied
             && let Some(leader) = leader
         {
-            send(cx, leader, StateMessage::WantsSnapshot(self.head));
+            send(cx, leader, StateMessage::WantsSnapshot(self.database_index));
         }
     }
 
@@ -336,7 +337,7 @@ impl StateTransfer {
 
     /// Commits up to the index of a follower's copy, if this leader is stalled and its own database has reached that index.
     pub(in crate::node) fn commit_copy(&self, cx: &mut Context, index: LogIndex) {
-        let is_in_database = !cx.lacks_state && index <= self.head;
+        let is_in_database = !cx.lacks_state && index <= self.database_index;
         if is_in_database
             && is_leader_stalled(cx)
             && let Some(raft) = &mut cx.raft

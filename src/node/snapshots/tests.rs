@@ -9,7 +9,7 @@ use super::super::tests::{
     config, elected, formed, hear, id, leader, messages, propose, replies, settle, settle_saving,
 };
 use super::jobs::Jobs;
-use super::{BACKOFF, ENTRY_OVERHEAD_BYTES, Snapshots, first_limit};
+use super::{ENTRY_OVERHEAD_BYTES, RETRY_BACKOFF, Snapshots, staggered_first_limit};
 use crate::application::kv::{self, KeyValue, Operation, Transaction};
 use crate::application::state_machine::{Decoder, Rules, RulesInForce};
 use crate::base::id::{LogIndex, NodeId, RequestId, Term};
@@ -57,7 +57,7 @@ fn entries_retained_after_compaction_are_bounded_in_bytes() {
 
 #[test]
 fn three_nodes_build_their_first_snapshots_at_different_times() {
-    let limits = [1, 2, 3].map(|id| first_limit(1000, NodeId::new(id).unwrap()));
+    let limits = [1, 2, 3].map(|id| staggered_first_limit(1000, NodeId::new(id).unwrap()));
     assert_eq!(limits, [500, 750, 250]);
 }
 
@@ -197,7 +197,7 @@ fn snapshot_that_had_no_room_is_saved_again_only_after_the_longest_pause() {
     let mut snapshots = Snapshots {
         is_store_full: true,
         failed_state_bytes,
-        backoff: BACKOFF.max / 2,
+        backoff: RETRY_BACKOFF.max / 2,
         ..Snapshots::default()
     };
     for saving in [None, Some(&snapshot)] {

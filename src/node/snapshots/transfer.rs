@@ -38,7 +38,7 @@ use crate::node::{SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 
 /// Maximum number of parts in flight to one follower.
-const PARTS_IN_FLIGHT_MAX: u64 = 32;
+const CHUNKS_IN_FLIGHT_MAX: u64 = 32;
 /// Factor of the longest election timeout after which a silent follower gets a probe.
 const PROBE_TIMEOUT_FACTOR: u32 = 2;
 /// Maximum number of probes without progress, after which the transfer is given up.
@@ -66,13 +66,13 @@ struct OutgoingTransfer {
 
 impl OutgoingTransfer {
     /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
-    fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
+    fn send_chunks(&mut self, cx: &mut Context, to: NodeId) {
         let window_bytes = to_u64(self.window.limit());
-        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
-        let window_end = self.acknowledged_bytes + window_bytes.min(PARTS_IN_FLIGHT_MAX * part_bytes);
+        let chunk_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
+        let window_end = self.acknowledged_bytes + window_bytes.min(CHUNKS_IN_FLIGHT_MAX * chunk_bytes);
         while self.sent_bytes < self.meta.length.min(window_end) {
             let offset = self.sent_bytes;
-            let end = self.meta.length.min(offset + part_bytes);
+            let end = self.meta.length.min(offset + chunk_bytes);
             let bytes = self.state.slice(to_usize(offset)..to_usize(end));
             let meta = self.meta.clone();
             cx.send_to(to, PeerMessage::Snapshot(SnapshotMessage::Part { parcel: meta, offset, bytes }));
@@ -99,13 +99,13 @@ struct IncomingTransfer {
     meta: SnapshotMeta,
     state: Received,
     /// Parts that have overtaken an earlier one, by offset.
-    early_parts: SortedMap<u64, SnapshotChunk>,
+    early_chunks: SortedMap<u64, SnapshotChunk>,
 }
 
 /// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Received {
-    parts: Vec<SnapshotChunk>,
+    chunks: Vec<SnapshotChunk>,
     length: u64,
 }
 
@@ -114,13 +114,13 @@ struct Received {
 struct SnapshotChunk(#[serde(serialize_with = "payload::part")] Bytes);
 
 impl Received {
-    fn push(&mut self, part: SnapshotChunk) {
-        self.length += to_u64(part.0.len());
-        self.parts.push(part);
+    fn push(&mut self, chunk: SnapshotChunk) {
+        self.length += to_u64(chunk.0.len());
+        self.chunks.push(chunk);
     }
 
-    fn into_parts(self) -> Vec<Bytes> {
-        self.parts.into_iter().map(|SnapshotChunk(part)| part).collect()
+    fn into_chunks(self) -> Vec<Bytes> {
+        self.chunks.into_iter().map(|SnapshotChunk(chunk)| chunk).collect()
     }
 }
 
@@ -131,16 +131,16 @@ impl IncomingTransfer {
         if !fits || bytes.is_empty() || offset < self.state.length {
             return;
         }
-        self.early_parts.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
+        self.early_chunks.insert(offset, SnapshotChunk(Bytes::copy_from_slice(bytes)));
         while let Some((offset, chunk)) =
-            self.early_parts.pop_first_if(|offset, _| *offset <= self.state.length)
+            self.early_chunks.pop_first_if(|offset, _| *offset <= self.state.length)
         {
             if offset == self.state.length {
                 self.state.push(chunk);
             }
         }
-        if to_u64(self.early_parts.len()) >= PARTS_IN_FLIGHT_MAX {
-            self.early_parts.pop_last();
+        if to_u64(self.early_chunks.len()) >= CHUNKS_IN_FLIGHT_MAX {
+            self.early_chunks.pop_last();
         }
     }
 }
@@ -152,7 +152,7 @@ enum TransferOutcome {
 }
 
 /// A part of a snapshot that has arrived.
-struct Chunk {
+struct IncomingChunk {
     meta: SnapshotMeta,
     offset: u64,
     bytes: Bytes,
@@ -203,8 +203,8 @@ impl Transfers {
         if self.outgoing.contains_key(&to) {
             return true;
         }
-        let admission = *self.admission_indexes.entry(to).or_insert(cx.applied);
-        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admission);
+        let admission_index = *self.admission_indexes.entry(to).or_insert(cx.applied);
+        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admission_index);
         if is_recent {
             self.start_transfer(cx, to);
         }
@@ -232,7 +232,7 @@ impl Transfers {
             is_probing: false,
             reconnect_probe_at: None,
         };
-        outgoing.send_parts(cx, to);
+        outgoing.send_chunks(cx, to);
         if let Some(previous_transfer) = self.outgoing.insert(to, outgoing) {
             discard_outgoing(cx, previous_transfer);
         }
@@ -249,7 +249,7 @@ impl Transfers {
     ) {
         match message {
             SnapshotMessage::Part { parcel: meta, offset, bytes } => {
-                self.handle_part(cx, join, snapshots, from, Chunk { meta, offset, bytes })
+                self.handle_chunk(cx, join, snapshots, from, IncomingChunk { meta, offset, bytes })
             }
             SnapshotMessage::Received { term, at, until: received_bytes, is_done } => {
                 self.handle_acknowledgement(cx, from, term, at, received_bytes, is_done);
@@ -294,7 +294,7 @@ impl Transfers {
             outgoing.timeout_at = timeout_at;
             outgoing.retries = 0;
         }
-        outgoing.send_parts(cx, from);
+        outgoing.send_chunks(cx, from);
     }
 
     fn end_transfer(&mut self, cx: &mut Context, to: NodeId, outcome: TransferOutcome) {
@@ -310,15 +310,15 @@ impl Transfers {
         }
     }
 
-    fn handle_part(
+    fn handle_chunk(
         &mut self,
         cx: &mut Context,
         join: &JoinState,
         snapshots: &Snapshots,
         from: NodeId,
-        chunk: Chunk,
+        chunk: IncomingChunk,
     ) {
-        let Chunk { meta, offset, bytes } = chunk;
+        let IncomingChunk { meta, offset, bytes } = chunk;
         match admit_snapshot(cx, join, snapshots, from, &meta) {
             Ok(()) => {}
             Err(Refusal::SnapshotBehind) => return acknowledge_unneeded(cx, from, &meta, 0),
@@ -330,7 +330,7 @@ impl Transfers {
         if snapshots.is_refusing_snapshots(cx.now) {
             return;
         }
-        let is_processing_it = |task: &SnapshotTask| match task {
+        let is_for_this_snapshot = |task: &SnapshotTask| match task {
             SnapshotTask::Joining(_, SnapshotMeta { at, .. })
             | SnapshotTask::Receiving(_, _, Snapshot { at, .. })
             | SnapshotTask::Restoring(_, _, Snapshot { at, .. })
@@ -341,7 +341,7 @@ impl Transfers {
             | SnapshotTask::Freeing
             | SnapshotTask::Recording => false,
         };
-        if snapshots.task.as_ref().is_some_and(is_processing_it) {
+        if snapshots.task.as_ref().is_some_and(is_for_this_snapshot) {
             return acknowledge(cx, from, &meta, meta.length);
         }
         let is_same_state = |incoming: &mut IncomingTransfer| incoming.meta.is_same_state(&meta);
@@ -349,7 +349,7 @@ impl Transfers {
             from,
             meta: meta.clone(),
             state: Received::default(),
-            early_parts: SortedMap::new(),
+            early_chunks: SortedMap::new(),
         });
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
@@ -375,8 +375,9 @@ impl Transfers {
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
         let IncomingTransfer { from, meta, state, .. } = self.incoming.as_ref()?;
         if state.length < meta.length {
-            let has_log_passed_it = cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
-            if has_log_passed_it && !cx.needs_snapshot_at(meta.at.index) {
+            let is_committed_beyond_snapshot =
+                cx.indexes().is_some_and(|indexes| meta.at.index <= indexes.commit);
+            if is_committed_beyond_snapshot && !cx.needs_snapshot_at(meta.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -399,7 +400,7 @@ impl Transfers {
             return None;
         }
         let incoming = self.incoming.take()?;
-        Some((from, meta, incoming.state.into_parts()))
+        Some((from, meta, incoming.state.into_chunks()))
     }
 }
 
@@ -452,9 +453,9 @@ impl Part for Transfers {
         if !cx.is_leader() {
             return;
         }
-        let Some(members) = cx.membership() else { return };
-        self.admission_indexes.retain(|node, _| members.contains(*node));
-        self.outgoing.retain(|node, _| members.contains(*node));
+        let Some(membership) = cx.membership() else { return };
+        self.admission_indexes.retain(|node, _| membership.contains(*node));
+        self.outgoing.retain(|node, _| membership.contains(*node));
     }
 
     /// Asks a follower what it has, as soon as it would know its leader again after a restart.

@@ -67,7 +67,7 @@ pub(in crate::node) struct Comparison {
     /// Whether there may have been a command since the last mark.
     pub(in crate::node) is_mark_due: bool,
     /// Index of the last mark.
-    pub(super) last: LogIndex,
+    pub(super) last_mark_index: LogIndex,
     /// Hashes at the last marks.
     pub(in crate::node) marks: VecDeque<MarkHashes>,
     /// Index of the last mark at which the state was encoded.
@@ -183,8 +183,8 @@ impl Comparison {
         mark_index: LogIndex,
         hashes: Hashes,
     ) {
-        self.marks.push_back(MarkHashes { previous: self.last, index: mark_index, hashes });
-        self.last = mark_index;
+        self.marks.push_back(MarkHashes { previous: self.last_mark_index, index: mark_index, hashes });
+        self.last_mark_index = mark_index;
         self.answers = Some(0);
         self.is_mark_due = false;
         if self.marks.len() > MARKS_MAX {
@@ -231,8 +231,8 @@ impl Comparison {
         binary_versions: &BinaryVersions,
         leader: NodeId,
         leader_versions: (u16, u16),
-        after: Option<LogIndex>,
-        until: LogIndex,
+        range_start: Option<LogIndex>,
+        range_end: LogIndex,
     ) {
         if self.difference.is_some() {
             return;
@@ -243,8 +243,8 @@ impl Comparison {
             leader,
             leader_supports: leader_versions,
             version: cx.cluster_state.version(),
-            after,
-            until,
+            after: range_start,
+            until: range_end,
         };
         self.difference = Some(difference.clone());
         cx.emit_event(Event::Diverged(difference));

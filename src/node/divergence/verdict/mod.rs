@@ -37,7 +37,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Verdict {
     /// The oldest and the latest version that this node's binary supports.
-    versions: (u16, u16),
+    supported_versions: (u16, u16),
     rounds: SortedMap<LogIndex, Round>,
     last_audit_index: LogIndex,
     /// Index of the last round that has decided whether this node is outvoted.
@@ -53,7 +53,7 @@ pub(in crate::node) struct Verdict {
 struct Round {
     feature_level: u16,
     hashes: SortedMap<NodeId, Hashes>,
-    claim: Option<LeaderClaim>,
+    leader_claim: Option<LeaderClaim>,
 }
 
 /// The hashes that a leader has put into the log.
@@ -73,7 +73,7 @@ enum PollKind {
 
 impl Verdict {
     pub(in crate::node) fn start(rules: &Rules) -> Verdict {
-        Verdict { versions: rules.versions().into_inner(), ..Verdict::default() }
+        Verdict { supported_versions: rules.supported_versions().into_inner(), ..Verdict::default() }
     }
 
     /// Returns whether this node is outvoted, and a quorum of the others can serve in its place.
@@ -82,9 +82,10 @@ impl Verdict {
             return false;
         }
         let Some(membership) = cx.membership() else { return false };
-        let is_sound = |node: &NodeId| *node != cx.config.id && !self.outvoted_peers.contains(node);
-        let sound_members = membership.members().filter(is_sound).collect();
-        membership.is_quorum(&sound_members)
+        let is_other_and_not_outvoted =
+            |node: &NodeId| *node != cx.config.id && !self.outvoted_peers.contains(node);
+        let serving_members = membership.members().filter(is_other_and_not_outvoted).collect();
+        membership.is_quorum(&serving_members)
     }
 
     /// Returns the index at which this node is outvoted, if `node` contradicts it there.
@@ -103,7 +104,7 @@ impl Verdict {
     /// Begins the round of the mark that was just applied.
     pub(in crate::node) fn begin_mark(&mut self, cx: &Context) {
         let feature_level = cx.metadata().feature_level();
-        self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), claim: None });
+        self.rounds.insert(cx.applied, Round { feature_level, hashes: SortedMap::new(), leader_claim: None });
         let mark_indexes = self.rounds.keys().copied().filter(|index| *index != self.last_audit_index);
         let excess_mark = mark_indexes.rev().nth(MARKS_MAX);
         if let Some(excess_mark) = excess_mark {
@@ -127,7 +128,7 @@ impl Verdict {
         was_in_service: bool,
     ) {
         let Some(round) = self.rounds.get_mut(&index) else { return };
-        round.claim = Some(LeaderClaim { hashes, applied_at: cx.now, was_in_service });
+        round.leader_claim = Some(LeaderClaim { hashes, applied_at: cx.now, was_in_service });
         if leader != cx.config.id {
             round.hashes.entry(leader).or_insert(hashes);
         }
@@ -177,7 +178,7 @@ impl Verdict {
         // Equal answers do not show that an earlier difference has left the state.
         let confirms_own_state = |peer_hashes: &Hashes| {
             round.agree(own_hashes, peer_hashes) == Some(true)
-                && (index == self.decided_index || round.have_same_state(own_hashes, peer_hashes).is_some())
+                && (index == self.decided_index || round.compare_states(own_hashes, peer_hashes).is_some())
         };
         if round.is_outvoting(own_hashes, membership) {
             self.is_outvoted = true;
@@ -198,7 +199,7 @@ impl Verdict {
             cx.send_to(
                 to,
                 PeerMessage::HashPoll(HashPoll {
-                    versions: self.versions,
+                    versions: self.supported_versions,
                     hashes,
                     is_outvoted: self.is_outvoted,
                     is_reply,
@@ -215,14 +216,14 @@ impl Round {
             (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
             (None, _) | (_, None) => None,
         };
-        match (same_answers, self.have_same_state(first, second)) {
+        match (same_answers, self.compare_states(first, second)) {
             (Some(same_answers), Some(same_state)) => Some(same_answers && same_state),
             (Some(is_same), None) | (None, Some(is_same)) => Some(is_same),
             (None, None) => None,
         }
     }
 
-    fn have_same_state(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+    fn compare_states(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         state_hash::same_content(first.state?, second.state?, self.feature_level)
     }
 
@@ -252,7 +253,7 @@ impl Round {
 
     /// Returns the leader's hashes if they contradict this node, but none of the other voters.
     fn unsupported_claim(&self, cx: &Context) -> Option<LeaderClaim> {
-        let claim = self.claim?;
+        let claim = self.leader_claim?;
         let membership = cx.membership()?;
         let mut opponents =
             self.nodes_matching(|peer_hashes| self.agree(&claim.hashes, peer_hashes) == Some(false));
@@ -303,7 +304,7 @@ impl Part for Verdict {
     /// A snapshot replaces a state in memory. A database keeps its rows, unless it gets a copy.
     fn handle_restored(&mut self, cx: &mut Context) {
         if !cx.is_on_disk {
-            *self = Verdict { versions: self.versions, ..Verdict::default() };
+            *self = Verdict { supported_versions: self.supported_versions, ..Verdict::default() };
         }
     }
 }

@@ -172,11 +172,11 @@ impl Readiness {
         // A full store would hide the copies behind another reason.
         let is_store_full = false;
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(lagging_count)) => Some(to_usize(lagging_count)),
-            Err(NotReady::TakingOver(former))
+            Err(NotReady::OutOfSync(lagging_replicas)) => Some(to_usize(lagging_replicas)),
+            Err(NotReady::TakingOver(former_member))
                 if !metadata.reassigning().any(|(_, partition)| is_being_copied(partition)) =>
             {
-                Some(metadata.replica_count(former))
+                Some(metadata.replica_count(former_member))
             }
             Ok(()) | Err(_) => None,
         }
@@ -188,8 +188,8 @@ impl Readiness {
             awaited_copies.unchanged_since + probe_interval(cx) * STALL_INTERVALS <= cx.now
         });
         match self.check_conditions(cx, is_store_full) {
-            Err(NotReady::OutOfSync(lagging_count)) if has_stalled => {
-                Err(NotReady::CopyStalled(lagging_count))
+            Err(NotReady::OutOfSync(lagging_replicas)) if has_stalled => {
+                Err(NotReady::CopyStalled(lagging_replicas))
             }
             Err(NotReady::TakingOver(node)) if has_stalled => Err(NotReady::TakeoverStalled(node)),
             result => result,
@@ -201,10 +201,11 @@ impl Readiness {
         self.check_caught_up(cx)?;
         let own_id = cx.config.id;
         let predecessors = || cx.cluster_state.enrollment().predecessors(own_id);
-        let may_vote =
-            |former: &NodeId| membership.is_voter(*former) || membership.suspended().contains_key(former);
-        if let Some(former) = predecessors().find(may_vote) {
-            return Err(NotReady::PredecessorVotes(former));
+        let has_vote = |former_member: &NodeId| {
+            membership.is_voter(*former_member) || membership.suspended().contains_key(former_member)
+        };
+        if let Some(former_member) = predecessors().find(has_vote) {
+            return Err(NotReady::PredecessorVotes(former_member));
         }
         if !membership.contains(own_id) {
             return Err(NotReady::NoCluster);
@@ -217,8 +218,10 @@ impl Readiness {
         }
         check_replicas(cx, is_store_full)?;
         let mut former_members = predecessors().chain(removed_members_to_replace(cx));
-        match former_members.find(|former| has_replicas_for(cx, *former, own_id)) {
-            Some(former) => Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former))),
+        match former_members.find(|former_member| has_replicas_for(cx, *former_member, own_id)) {
+            Some(former_member) => {
+                Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former_member)))
+            }
             None => Ok(()),
         }
     }
@@ -296,9 +299,9 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
             Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::AwaitsUnfencing))
         }
         0 => Ok(()),
-        lagging_count => {
-            let lagging_count = to_u64(lagging_count);
-            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_count)))
+        lagging_replicas => {
+            let lagging_replicas = to_u64(lagging_replicas);
+            Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::OutOfSync(lagging_replicas)))
         }
     }
 }
@@ -332,11 +335,11 @@ fn blocking_reason(cx: &Context, is_store_full: bool) -> Option<NotReady> {
         return Some(NotReady::DiskFull);
     }
     let record = cx.metadata().node(cx.config.id);
-    let is_fenced = record.is_some_and(|record| {
+    let is_fenced_by_operator_or_disk = record.is_some_and(|record| {
         record.state == NodeState::Fenced
             && matches!(record.reason, FenceReason::Operator | FenceReason::Disk)
     });
-    is_fenced.then_some(NotReady::Fenced)
+    is_fenced_by_operator_or_disk.then_some(NotReady::Fenced)
 }
 
 /// Returns the commit index if this node leads, and has committed an entry in its term (Raft §8).

@@ -156,7 +156,7 @@ impl MemberTracker {
 
     /// Schedules the next review, which is needed only while there are learners.
     pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
-        let has_learners = cx.membership().is_some_and(|members| !members.learners().is_empty());
+        let has_learners = cx.membership().is_some_and(|membership| !membership.learners().is_empty());
         if cx.is_leader() && (has_learners || is_enrolling(cx)) {
             self.next_review_at.get_or_insert(cx.now + cx.config.timing.election_timeout.start);
         } else {
@@ -201,7 +201,7 @@ impl MemberTracker {
         let membership = cx.membership()?;
         let is_promotable = |node: &NodeId| {
             let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
-            is_listed_as(cx, *node, role) && !predecessors.any(|former| membership.is_voter(former))
+            is_listed_as(cx, *node, role) && !predecessors.any(|predecessor| membership.is_voter(predecessor))
         };
         self.ready_learners(cx).into_iter().find(is_promotable)
     }
@@ -233,8 +233,9 @@ impl MemberTracker {
             membership.voters().iter().copied().find(is_silent).or_else(long_suspended_voter)?;
         let standby = self.ready_learner(cx, ListedRole::Standby)?;
         let keeps_membership = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
-        let step = if keeps_membership { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
-        let change = Change::Steps(vec![Step::Promote(standby), step]);
+        let removal_or_demotion =
+            if keeps_membership { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
+        let change = Change::Steps(vec![Step::Promote(standby), removal_or_demotion]);
         self.preserves_quorum(cx, &change).then_some(change)
     }
 
@@ -252,8 +253,8 @@ impl MemberTracker {
         old_membership: &Membership,
         new_membership: &Membership,
     ) -> bool {
-        let active_members = self.acknowledging_members(cx);
-        old_membership.is_quorum(&active_members) && new_membership.is_quorum(&active_members)
+        let acknowledging_members = self.acknowledging_members(cx);
+        old_membership.is_quorum(&acknowledging_members) && new_membership.is_quorum(&acknowledging_members)
     }
 
     /// Adds a node on request of an operator, before the node starts or while it runs.
@@ -273,7 +274,7 @@ impl MemberTracker {
         }
         if cx.may_be_assigned_in_lost_log(node)
             && let Some(last_assigned_id) =
-                cx.cluster_state.forced_recovery().and_then(|loss| loss.last_assigned)
+                cx.cluster_state.forced_recovery().and_then(|recovery| recovery.last_assigned)
         {
             let reason = format!(
                 "a node may have had the ID {node} before the recovery or restore; use `join`, or an ID above {last_assigned_id}"
@@ -284,12 +285,12 @@ impl MemberTracker {
         // The listing of a suspended member may name the disk that it has lost.
         let listing = match cx.member_record(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
-            Some(member_record) if !is_suspended(cx, node) => {
-                Listing { votes: member_record.votes && votes, ..member_record.clone() }
+            Some(recorded_listing) if !is_suspended(cx, node) => {
+                Listing { votes: recorded_listing.votes && votes, ..recorded_listing.clone() }
             }
             Some(_) | None => Listing::unclaimed(address, votes),
         };
-        match self.check_change(cx, proposals, &change).and_then(|()| append_decision(cx, node, listing)) {
+        match self.check_change(cx, proposals, &change).and_then(|()| append_listing(cx, node, listing)) {
             Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
             Err(rejection) => cx.reject_request(id, rejection),
         }
@@ -314,12 +315,12 @@ impl MemberTracker {
             return cx.reject_request(id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
-        let prepared = self
+        let preparation_result = self
             .check_change(cx, proposals, &change)
-            .and_then(|()| append_vote_decisions(cx, change.demoted(), ListedRole::Standby));
-        if let Err(rejection) = prepared {
+            .and_then(|()| append_listed_roles(cx, change.demoted(), ListedRole::Standby));
+        if let Err(rejection) = preparation_result {
             if rejection == Rejection::HandingOver {
-                self.hand_over_before(cx, &change);
+                self.hand_over_before_change(cx, &change);
             }
             return cx.reject_request(id, rejection);
         }
@@ -329,7 +330,7 @@ impl MemberTracker {
         let is_appended = cx.last_index() > previous_last_index;
         if is_appended {
             // This write may be lost: a voter keeps its vote whatever the directory says.
-            let _ = append_vote_decisions(cx, promoted.into_iter(), ListedRole::Voter);
+            let _ = append_listed_roles(cx, promoted.into_iter(), ListedRole::Voter);
         }
     }
 
@@ -437,7 +438,8 @@ impl MemberTracker {
 
     /// Returns the active voters whose logs are caught up, the fittest first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
-        let successors = cx.membership().map(|members| self.successors(cx, members)).unwrap_or_default();
+        let successors =
+            cx.membership().map(|membership| self.successors(cx, membership)).unwrap_or_default();
         successors
             .into_iter()
             .filter(|progress| progress.matched >= cx.reports.caught_up_index)
@@ -448,12 +450,15 @@ impl MemberTracker {
     /// Returns the active voters that are still voters in `next_membership`, in the order in which they should take over.
     fn successors(&self, cx: &Context, next_membership: &Membership) -> Vec<Progress> {
         let raft = cx.raft.as_ref().expect("the membership comes from Raft");
-        let active_members = self.acknowledging_members(cx);
+        let acknowledging_members = self.acknowledging_members(cx);
         let mut successors = raft.progress();
         successors.retain(|Progress { node, .. }| {
             let stays_voter =
                 raft.membership().voters().contains(node) && next_membership.voters().contains(node);
-            *node != cx.config.id && stays_voter && active_members.contains(node) && may_take_over(cx, *node)
+            *node != cx.config.id
+                && stays_voter
+                && acknowledging_members.contains(node)
+                && may_take_over(cx, *node)
         });
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
@@ -468,7 +473,7 @@ impl MemberTracker {
     }
 
     /// Transfers the leadership to a voter that keeps its vote after the change.
-    fn hand_over_before(&self, cx: &mut Context, change: &Change) {
+    fn hand_over_before_change(&self, cx: &mut Context, change: &Change) {
         let next_membership = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
         if let Some(to) =
             next_membership.and_then(|next_membership| self.best_successor(cx, &next_membership))
@@ -527,9 +532,9 @@ impl MemberTracker {
 
     /// Begins to track new members and suspended nodes, and forgets what no longer applies to the role of a node.
     fn track(&mut self, membership: &Membership, now: Instant) {
-        let previous_members = core::mem::take(&mut self.progress);
+        let previous_entries = core::mem::take(&mut self.progress);
         for node in membership.members() {
-            let previous_progress = previous_members.get(&node).copied().unwrap_or_default();
+            let previous_progress = previous_entries.get(&node).copied().unwrap_or_default();
             let member_progress = self.progress.entry(node).or_default();
             member_progress.activity = Some(
                 previous_progress.activity.unwrap_or(Activity { last_message_at: now, active_since: now }),
@@ -540,7 +545,7 @@ impl MemberTracker {
             }
         }
         for node in membership.suspended().keys() {
-            let since = previous_members
+            let since = previous_entries
                 .get(node)
                 .and_then(|previous_progress| previous_progress.suspended_since)
                 .unwrap_or(now);
@@ -560,33 +565,39 @@ impl MemberTracker {
             .admissions
             .keys()
             .filter(|node| membership.is_voter(**node) || ready_learners.contains(node));
-        let mut successions =
-            joined_nodes.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
-        successions.find_map(|(node, former)| self.retire(cx, former, node))
+        let mut successions = joined_nodes
+            .flat_map(|node| enrollment.predecessors(*node).map(|predecessor| (*node, predecessor)));
+        successions.find_map(|(node, predecessor)| self.retirement_of(cx, predecessor, node))
     }
 
     /// Returns the change that retires a silent member, and passes its vote to its successor.
-    fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
+    fn retirement_of(&self, cx: &Context, predecessor: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
-        if self.progress.get(&former).is_some_and(|progress| progress.suspended_since.is_some()) {
+        if self.progress.get(&predecessor).is_some_and(|progress| progress.suspended_since.is_some()) {
             // It has no data left, and a joining node has taken its place.
-            let change = Change::one(Step::Remove(former));
+            let change = Change::one(Step::Remove(predecessor));
             return self.preserves_quorum(cx, &change).then_some(change);
         }
-        if former == cx.config.id || cx.now < self.activity(former)?.last_message_at + retirement_delay() {
+        if predecessor == cx.config.id
+            || cx.now < self.activity(predecessor)?.last_message_at + retirement_delay()
+        {
             return None;
         }
-        let step = if !has_last_copy(cx, former) {
-            Step::Remove(former)
-        } else if membership.is_voter(former) {
-            Step::Demote(former)
+        let removal_or_demotion = if !has_last_copy(cx, predecessor) {
+            Step::Remove(predecessor)
+        } else if membership.is_voter(predecessor) {
+            Step::Demote(predecessor)
         } else {
             return None;
         };
-        let inherits_vote = membership.is_voter(former)
+        let inherits_vote = membership.is_voter(predecessor)
             && !membership.is_voter(successor)
             && is_listed_as(cx, successor, ListedRole::Voter);
-        let steps = if inherits_vote { vec![Step::Promote(successor), step] } else { vec![step] };
+        let steps = if inherits_vote {
+            vec![Step::Promote(successor), removal_or_demotion]
+        } else {
+            vec![removal_or_demotion]
+        };
         let change = Change::Steps(steps);
         self.preserves_quorum(cx, &change).then_some(change)
     }
@@ -664,13 +675,13 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
     if cx.cluster_state.lists_suspended_members() {
         let is_voter = cx.is_voter(node);
         let listing = match cx.member_record(node) {
-            Some(member_record) => {
-                Listing { votes: member_record.votes || is_voter, ..member_record.clone() }
+            Some(recorded_listing) => {
+                Listing { votes: recorded_listing.votes || is_voter, ..recorded_listing.clone() }
             }
             // The disk of an initial member has the default token.
             None => Listing { address, token: Token::default(), votes: is_voter },
         };
-        if append_decision(cx, node, listing).is_err() {
+        if append_listing(cx, node, listing).is_err() {
             // The member announces itself again.
             return;
         }
@@ -690,23 +701,23 @@ fn invite_joiners(cx: &mut Context) {
 
 /// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
 /// listed when it announces itself, according to its role at that time.
-fn append_vote_decisions(
+fn append_listed_roles(
     cx: &mut Context,
     nodes: impl Iterator<Item = NodeId>,
     role: ListedRole,
 ) -> Result<(), Rejection> {
     let votes = role == ListedRole::Voter;
     for node in nodes {
-        if let Some(member_record) = cx.member_record(node) {
-            let listing = Listing { votes, ..member_record.clone() };
-            append_decision(cx, node, listing)?;
+        if let Some(recorded_listing) = cx.member_record(node) {
+            let listing = Listing { votes, ..recorded_listing.clone() };
+            append_listing(cx, node, listing)?;
         }
     }
     Ok(())
 }
 
 /// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
-fn append_decision(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
+fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
     if cx.has_applied_decisions() && cx.member_record(node) == Some(&listing) {
         return Ok(());
     }
@@ -723,19 +734,17 @@ fn append_decision(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(
 
 /// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
 /// whether a member votes.
-pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_record: &Listing) -> Listing {
+pub(super) fn member_record_for(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
     let membership = cx.membership();
     let votes = match cx.member_record(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
-        Some(member_record) if member_record.claimed_by().is_none() => {
-            member_record.votes && announced_record.votes
-        }
-        Some(member_record) if cx.is_member(node) || is_suspended(cx, node) => member_record.votes,
+        Some(listing) if listing.claimed_by().is_none() => listing.votes && announced_listing.votes,
+        Some(listing) if cx.is_member(node) || is_suspended(cx, node) => listing.votes,
         // An initial member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
-        Some(_) | None => announced_record.votes,
+        Some(_) | None => announced_listing.votes,
     };
-    Listing { votes, ..announced_record.clone() }
+    Listing { votes, ..announced_listing.clone() }
 }
 
 fn reply_handed_over(cx: &mut Context, id: RequestId) {

@@ -329,7 +329,7 @@ fn successors(outputs: &[Output]) -> Vec<NodeId> {
 
 /// A fourth member, which stands by.
 fn with_standby(node: &mut Node<KeyValue>) {
-    append_decision(&mut node.core.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
+    append_listing(&mut node.core.cx, id(4), Listing { votes: false, ..listing(4, 5) }).unwrap();
     commit(node, Step::AddLearner(id(4)));
     assert!(node.membership().unwrap().learners().contains(&id(4)));
 }
@@ -541,7 +541,7 @@ fn standby_replaces_a_suspended_voter_however_it_was_listed() {
     for listed in [Some(true), Some(false), None] {
         let mut node = leader_of_three_at(6);
         if let Some(votes) = listed {
-            append_decision(&mut node.core.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
+            append_listing(&mut node.core.cx, id(3), Listing { votes, ..listing(3, 0) }).unwrap();
             pass(&mut node, Duration::from_millis(20), &[]);
         }
         with_standby(&mut node);

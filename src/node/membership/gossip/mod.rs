@@ -53,9 +53,9 @@ pub(in crate::node) struct GossipState {
 
 impl GossipState {
     /// Handles a new time of the wall clock.
-    pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall: WallSeconds) {
-        self.wall_clock = Some(wall);
-        self.handle(cx, swim::Input::WallClock(wall));
+    pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall_clock: WallSeconds) {
+        self.wall_clock = Some(wall_clock);
+        self.handle(cx, swim::Input::WallClock(wall_clock));
         self.begin_gossip(cx);
     }
 
@@ -70,17 +70,17 @@ impl GossipState {
         if cx.swim.is_some() || !self.is_boot_durable || self.is_leaving {
             return;
         }
-        let Some(wall) = self.wall_clock else { return };
+        let Some(wall_clock) = self.wall_clock else { return };
         let Some(address) = self.own_address.own_gossip_address(cx) else { return };
         let gossip = cx.config.gossip.as_ref().expect("only a node that gossips has an address for it");
         let description = Description { address: cx.config.address.clone() };
         let config = gossip.swim_config(cx.config.id, cx.boot, description.encode());
         // The seeds of a recovered or restored node may be those of a cluster that still runs, and has a member with its ID.
         let is_survivor =
-            cx.cluster_state.forced_recovery().is_some_and(|loss| loss.survivor == cx.config.id);
+            cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.survivor == cx.config.id);
         let seeds = if is_survivor { Vec::new() } else { config.seeds };
         let config = swim::Config { address, seeds, ..config };
-        let start = Start { wall, remembered: None, seed: cx.seed.child("gossip", 0) };
+        let start = Start { wall: wall_clock, remembered: None, seed: cx.seed.child("gossip", 0) };
         let swim = Swim::start(config, start, cx.now).expect("it was checked when the node started");
         self.swim_deadline = swim.deadline();
         cx.swim = Some(LibraryBox::new(swim));

@@ -60,7 +60,7 @@ pub(in crate::node) struct JoinState {
     /// ID from the last [`Notice::Prove`], which the next announcement repeats.
     challenge_to_answer: Option<CallId>,
     /// Number of the last [`Notice::Prove`] that this node sent.
-    last_challenge: u64,
+    last_challenge_number: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
     challenges: SortedMap<NodeId, CallId>,
     /// Number of members that were dialled so far to find the cluster.
@@ -137,7 +137,7 @@ impl JoinState {
         }
         let interval = cx.election_timeout() * ANNOUNCEMENT_INTERVAL_FACTOR;
         self.next_announcement_at = Some(cx.now + interval);
-        let disk_history = match cx.formation.standing() {
+        let log_state = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
             FormationState::Joining { repairs: false, .. } => Life::New,
             FormationState::Fresh
@@ -149,7 +149,7 @@ impl JoinState {
         };
         let message = PeerMessage::Announce {
             listing: cx.own_member_record(),
-            life: disk_history,
+            life: log_state,
             proves: self.challenge_to_answer,
         };
         let leader = if cx.is_member(cx.config.id) { reached_leader(cx) } else { None };
@@ -163,13 +163,13 @@ impl JoinState {
                     self.dial_gossip_members(cx);
                 }
                 let connected_addresses: Vec<PeerName> = cx.links.connected().cloned().collect();
-                for name in connected_addresses {
+                for address in connected_addresses {
                     // Each side must know the other's initial voters: a link can lead to another cluster of the same name.
-                    if disk_history != Life::Member {
+                    if log_state != Life::Member {
                         let greeting = PeerMessage::Formation(cx.formation.greeting());
-                        cx.send_when_durable(Peer::Address(name.clone()), greeting, None);
+                        cx.send_when_durable(Peer::Address(address.clone()), greeting, None);
                     }
-                    cx.send_when_durable(Peer::Address(name), message.clone(), None);
+                    cx.send_when_durable(Peer::Address(address), message.clone(), None);
                 }
             }
         }
@@ -179,10 +179,10 @@ impl JoinState {
     /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
     /// a current one may lead to the suspension of a member.
     pub(in crate::node) fn challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
-        let next_challenge = cx.call_id(self.last_challenge + 1);
+        let next_challenge = cx.call_id(self.last_challenge_number + 1);
         // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
         let challenge = *self.challenges.entry(node).or_insert(next_challenge);
-        self.last_challenge = self.last_challenge.max(challenge.number);
+        self.last_challenge_number = self.last_challenge_number.max(challenge.number);
         cx.notify(node, token, Notice::Prove(challenge));
     }
 
@@ -203,9 +203,9 @@ impl JoinState {
                 self.snapshot_source =
                     first_index_min.map(|index_min| SnapshotSource { leader: from, index_min })
             }
-            Notice::Prove(call) if self.challenge_to_answer == Some(call) => {}
-            Notice::Prove(call) => {
-                self.challenge_to_answer = Some(call);
+            Notice::Prove(challenge) if self.challenge_to_answer == Some(challenge) => {}
+            Notice::Prove(challenge) => {
+                self.challenge_to_answer = Some(challenge);
                 self.next_announcement_at = self.next_announcement_at.map(|at| at.min(cx.now));
             }
             Notice::Refused(refusal) => {
@@ -334,17 +334,17 @@ fn forward_new_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
         cx.member_record(node).is_none_or(|listing| listing.address != *address)
     };
     let has_sender_moved = has_moved(from, &address);
-    let mut introductions = Vec::new();
+    let mut new_addresses = Vec::new();
     for node in other_members {
         let Some(connected_address) = cx.links.connected_address_of(node) else { continue };
         if has_moved(node, connected_address) {
-            introductions.push(NewAddress { to: from, node, address: connected_address.clone() });
+            new_addresses.push(NewAddress { to: from, node, address: connected_address.clone() });
         }
         if has_sender_moved {
-            introductions.push(NewAddress { to: node, node: from, address: address.clone() });
+            new_addresses.push(NewAddress { to: node, node: from, address: address.clone() });
         }
     }
-    for NewAddress { to, node, address } in introductions {
+    for NewAddress { to, node, address } in new_addresses {
         cx.send_address(to, node, address);
     }
 }
@@ -360,7 +360,7 @@ pub(in crate::node) fn next_join_step(
     tracker: &MemberTracker,
     from: NodeId,
     listing: &Listing,
-    disk_history: Life,
+    log_state: Life,
     compatibility: Compatibility,
 ) -> JoinStep {
     if !cx.has_applied_decisions() {
@@ -373,10 +373,10 @@ pub(in crate::node) fn next_join_step(
     let listing = member_record_for(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
-        if is_suspended && disk_history != Life::Damaged {
+        if is_suspended && log_state != Life::Damaged {
             return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
         }
-        if disk_history == Life::Member {
+        if log_state == Life::Member {
             // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
             let reason = "this node has the log of another cluster: empty its data directory".to_owned();
             return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
@@ -399,17 +399,17 @@ pub(in crate::node) fn next_join_step(
         };
     }
     let expected_token = match recorded_listing {
-        Some(member_record) => member_record.claimed_by(),
+        Some(recorded) => recorded.claimed_by(),
         // An initial member that is not listed yet has the default token.
         None => Some(Token::default()),
     };
     if expected_token.is_some_and(|expected_token| expected_token != listing.token) {
-        return join_step_for_other_disk(cx, raft, tracker, from, disk_history);
+        return join_step_for_other_disk(cx, raft, tracker, from, log_state);
     }
     if recorded_listing != Some(&listing) {
         return JoinStep::List(listing);
     }
-    if disk_history == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
+    if log_state == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
 }
 
 /// Selects the step for a node that has the ID of a member, but another disk.
@@ -418,11 +418,11 @@ fn join_step_for_other_disk(
     raft: &raft::Raft,
     tracker: &MemberTracker,
     from: NodeId,
-    disk_history: Life,
+    log_state: Life,
 ) -> JoinStep {
     let own_id = cx.config.id;
-    let suspend = Change::one(Step::Suspend(from));
-    if disk_history != Life::Damaged {
+    let suspension = Change::one(Step::Suspend(from));
+    if log_state != Life::Damaged {
         return JoinStep::Refuse(Refusal::OtherDisk { peer: own_id });
     }
     let mut active_peers = tracker.active_members(cx);
@@ -435,7 +435,7 @@ fn join_step_for_other_disk(
     if !raft.membership().is_quorum(&acknowledging_peers) {
         return JoinStep::Nothing;
     }
-    match raft.check_change(&suspend) {
+    match raft.check_change(&suspension) {
         Ok(_) => JoinStep::Suspend,
         Err(ChangeError::UnderWay) => JoinStep::Nothing,
         Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),

@@ -81,7 +81,7 @@ pub(in crate::node) struct Leadership {
     /// Whether this node leads or is a candidate, so that a probation follows if it loses.
     is_contending: bool,
     /// Number of consecutive reviews in which each voter has outranked this leader.
-    reviews_by_rival: SortedMap<NodeId, u32>,
+    outranked_reviews_by_rival: SortedMap<NodeId, u32>,
     /// Transfers that this leader has begun in its term. Each one blocks commands until it fails.
     transfer_attempts: u32,
     probation: Probation,
@@ -95,7 +95,7 @@ struct Probation {
     /// Number of times that the length has doubled.
     doublings: u32,
     /// Delay for which the node has resigned.
-    delay: Duration,
+    resignation_delay: Duration,
     /// Whether it has resigned because it missed a member.
     was_cut_off: bool,
 }
@@ -117,7 +117,7 @@ impl Leadership {
 
     /// Returns whether this leader is about to resign.
     pub(in crate::node) fn has_rival(&self) -> bool {
-        !self.reviews_by_rival.is_empty()
+        !self.outranked_reviews_by_rival.is_empty()
     }
 
     /// Reports the fitness that the node has measured, or compares it with that of its followers. `queued_commands` commands wait here.
@@ -135,7 +135,7 @@ impl Leadership {
         let has_priority = self.priority > 0;
         self.reach.review(cx, has_priority, may_take_over);
         let own_fitness = if is_on_probation {
-            Fitness { delay_min: self.probation.delay, ..measured_fitness }
+            Fitness { delay_min: self.probation.resignation_delay, ..measured_fitness }
         } else if self.reach.is_below_leader(cx) {
             measured_fitness
         } else {
@@ -192,9 +192,10 @@ impl Leadership {
             }
         };
         let rivals = successors.iter().filter(is_rival);
-        let next_review_count =
-            |node: &NodeId| self.reviews_by_rival.get(node).map_or(1, |reviews| reviews.saturating_add(1));
-        self.reviews_by_rival = rivals.map(|node| (*node, next_review_count(node))).collect();
+        let next_review_count = |node: &NodeId| {
+            self.outranked_reviews_by_rival.get(node).map_or(1, |reviews| reviews.saturating_add(1))
+        };
+        self.outranked_reviews_by_rival = rivals.map(|node| (*node, next_review_count(node))).collect();
         let own_unfitness = own_fitness.unfitness(timing, queued_commands);
         let unfitness = own_unfitness.or(is_cut_off.then_some(Unfitness::CutOff));
         let base_reviews = match unfitness {
@@ -210,17 +211,18 @@ impl Leadership {
         // Each failed transfer doubles the wait.
         let required_reviews = base_reviews << self.transfer_attempts.min(DOUBLINGS_MAX);
         let has_outranked_long_enough = |node: &NodeId| {
-            self.reviews_by_rival.get(node).is_some_and(|reviews| *reviews >= required_reviews)
+            self.outranked_reviews_by_rival.get(node).is_some_and(|reviews| *reviews >= required_reviews)
         };
         let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
         // An older report may be that of an earlier process. A fit leader can wait for the next one.
         if own_unfitness.is_none() && !cx.has_just_reported(successor) {
             return;
         }
-        self.reviews_by_rival.clear();
+        self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = self.transfer_attempts.saturating_add(1);
         let is_slow = own_unfitness.is_some() && own_fitness.obstacle.is_none();
-        self.probation.delay = if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
+        self.probation.resignation_delay =
+            if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
         // To yield to a higher priority is no failure.
         self.is_contending = unfitness.is_some();
@@ -265,13 +267,13 @@ impl Part for Leadership {
         let is_contending = matches!(soft_state.role, Role::Leader | Role::Candidate);
         if soft_state.role == Role::Leader {
             self.probation.until = cx.now;
-            self.probation.delay = Duration::ZERO;
+            self.probation.resignation_delay = Duration::ZERO;
             self.probation.was_cut_off = false;
         } else if self.is_contending && !is_contending && self.probation.until <= cx.now {
             self.probation.begin(cx);
         }
         self.is_contending = is_contending;
-        self.reviews_by_rival.clear();
+        self.outranked_reviews_by_rival.clear();
         self.transfer_attempts = 0;
         if soft_state.leader.is_some() {
             self.next_review_at = cx.now;

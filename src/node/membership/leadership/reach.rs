@@ -16,7 +16,7 @@ use crate::node::health::readiness::send_probe;
 use crate::node::protocol::message::PeerMessage;
 
 /// Time for which an answer or a report counts, in longest election timeouts.
-const VALIDITY_FACTOR: u32 = 2;
+const REPORT_TTL_FACTOR: u32 = 2;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reach {
@@ -50,8 +50,8 @@ impl Reach {
     /// Measures the reach of this node if that matters, and tells those that have to know. A follower tells its leader only if it
     /// `may_take_over`.
     pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_take_over: bool) {
-        self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + validity(cx));
-        self.reports.retain(|_, report| cx.now < report.received_at + validity(cx));
+        self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + report_ttl(cx));
+        self.reports.retain(|_, report| cx.now < report.received_at + report_ttl(cx));
         self.unreached.clear();
         let is_voter = cx.is_voter(cx.config.id);
         // A leader's report of the members that it misses is its request for this node's report.
@@ -62,7 +62,7 @@ impl Reach {
             Some(_) | None => None,
         };
         // The first answers to a new leader are on their way.
-        let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + validity(cx) <= cx.now);
+        let has_led_for_long = cx.leadership_start.is_some_and(|start| start.at + report_ttl(cx) <= cx.now);
         let should_measure =
             if cx.is_leader() { has_led_for_long } else { has_priority || requesting_leader.is_some() };
         if !should_measure || !is_voter || !cx.can_send() {
@@ -123,6 +123,6 @@ pub(super) fn other_voters(cx: &Context) -> Vec<NodeId> {
 }
 
 /// Returns the time for which an answer or a report counts.
-fn validity(cx: &Context) -> Duration {
-    cx.election_timeout() * VALIDITY_FACTOR
+fn report_ttl(cx: &Context) -> Duration {
+    cx.election_timeout() * REPORT_TTL_FACTOR
 }

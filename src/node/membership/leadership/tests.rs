@@ -132,7 +132,7 @@ fn fit_leader_does_not_yield_to_an_outdated_report() {
     let [leader, preferred, _] = roles(&cluster);
     set_priority(&mut cluster, preferred, 9);
     let reviews = |cluster: &Cluster<KeyValue>| {
-        cluster.nodes[&leader].core.state.leadership.reviews_by_rival.values().sum::<u32>()
+        cluster.nodes[&leader].core.state.leadership.outranked_reviews_by_rival.values().sum::<u32>()
     };
     while reviews(&cluster) < REVIEWS_IF_FIT - 2 {
         cluster.pass(SECOND / 100);

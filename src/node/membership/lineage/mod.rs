@@ -96,14 +96,14 @@ enum Relation {
 
 impl Lineages {
     /// Greets the node at a link that has come up, as soon as this node can send.
-    pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, name: &PeerName) {
+    pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, address: &PeerName) {
         if !cx.can_send() {
             self.next_greeting_at = cx.now;
         } else if self.unconfirmed_links.is_empty() {
             self.next_greeting_at = cx.now + cx.election_timeout();
         }
-        self.unconfirmed_links.insert(name.clone());
-        send_greeting(cx, name);
+        self.unconfirmed_links.insert(address.clone());
+        send_greeting(cx, address);
     }
 
     /// Returns what a message shows about the cluster of its sender.
@@ -133,7 +133,7 @@ impl Lineages {
 
     /// Checks whether a link to a node has shown the lineage of this node.
     fn has_confirmed_link(&self, cx: &Context, node: NodeId) -> bool {
-        cx.links.addresses_in_cluster(node).any(|name| !self.unconfirmed_links.contains(name))
+        cx.links.addresses_in_cluster(node).any(|address| !self.unconfirmed_links.contains(address))
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
@@ -157,10 +157,11 @@ impl Lineages {
             return GreetingOutcome::Nothing;
         }
         let has_own_lineage = greeting.lineage == own_lineage;
-        let link = &greeting.dialed;
-        let is_response_at_link = greeting.is_response && cx.links.node_at(link) == Some(from);
-        if is_response_at_link {
-            let has_changed = cx.links.set_foreign(link, !has_own_lineage);
+        let dialed_address = &greeting.dialed;
+        let is_response_from_dialed_node =
+            greeting.is_response && cx.links.node_at(dialed_address) == Some(from);
+        if is_response_from_dialed_node {
+            let has_changed = cx.links.set_foreign(dialed_address, !has_own_lineage);
             if has_changed {
                 cx.update_links();
             }
@@ -174,14 +175,18 @@ impl Lineages {
         if !greeting.is_response {
             answer_greeting(cx, from, greeting);
         }
-        if has_own_lineage && is_response_at_link {
-            self.unconfirmed_links.remove(link);
+        if has_own_lineage && is_response_from_dialed_node {
+            self.unconfirmed_links.remove(dialed_address);
             GreetingOutcome::SameLineage
         } else if has_own_lineage {
             GreetingOutcome::Nothing
         } else if greeting.lineage.continues(&own_lineage) {
-            GreetingOutcome::LaterGeneration { answered_at: is_response_at_link.then(|| link.clone()) }
-        } else if greeting.lineage.cluster() != own_lineage.cluster() && is_claim(cx, from, greeting) {
+            GreetingOutcome::LaterGeneration {
+                answered_at: is_response_from_dialed_node.then(|| dialed_address.clone()),
+            }
+        } else if greeting.lineage.cluster() != own_lineage.cluster()
+            && may_be_from_original_cluster(cx, from, greeting)
+        {
             GreetingOutcome::Claimed
         } else {
             GreetingOutcome::Nothing
@@ -247,9 +252,9 @@ impl Part for Lineages {
             return cx.handle_raft(raft::Input::Note(entry));
         }
         self.next_greeting_at = cx.now + cx.election_timeout();
-        self.unconfirmed_links.retain(|name| cx.links.node_at(name).is_some());
-        for name in &self.unconfirmed_links {
-            send_greeting(cx, name);
+        self.unconfirmed_links.retain(|address| cx.links.node_at(address).is_some());
+        for address in &self.unconfirmed_links {
+            send_greeting(cx, address);
         }
     }
 }
@@ -268,50 +273,55 @@ pub(in crate::node) fn accepts_from_other_lineage(cx: &Context, message: &PeerMe
 }
 
 /// Greets the node at a link that is up.
-pub(super) fn send_greeting(cx: &mut Context, name: &PeerName) {
-    let node = cx.links.node_at(name).expect("only a link that is up is greeted");
-    send_greeting_over(cx, node, name, None);
+pub(super) fn send_greeting(cx: &mut Context, address: &PeerName) {
+    let node = cx.links.node_at(address).expect("only a link that is up is greeted");
+    send_greeting_over(cx, node, address, None);
 }
 
 /// Answers over each link to a node with that ID, because only one of them may lead to the sender.
 fn answer_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
-    for link in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
-        send_greeting_over(cx, to, &link, Some(greeting));
+    for address in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
+        send_greeting_over(cx, to, &address, Some(greeting));
     }
 }
 
-fn send_greeting_over(cx: &mut Context, to: NodeId, link: &PeerName, responds_to: Option<&Greeting>) {
+fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds_to: Option<&Greeting>) {
     let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
         lineage,
         // A joining node does not know the origin. It names a restore, whose ID alone displaces no member.
-        origin: cx.cluster_state.generation_info().map_or(Origin::Restore, |descent| descent.origin),
+        origin: cx
+            .cluster_state
+            .generation_info()
+            .map_or(Origin::Restore, |generation_info| generation_info.origin),
         initial_voters: cx.formation.standing().cluster().cloned(),
         address: cx.config.address.clone(),
-        dialed: responds_to.map_or(link, |greeting| &greeting.dialed).clone(),
+        dialed: responds_to.map_or(address, |greeting| &greeting.dialed).clone(),
         is_response: responds_to.is_some(),
         knows_recipient: cx.is_member(to),
     };
     if cx.can_send() {
-        cx.send_when_durable(Peer::Address(link.clone()), PeerMessage::Greeting(Box::new(greeting)), None);
+        cx.send_when_durable(Peer::Address(address.clone()), PeerMessage::Greeting(Box::new(greeting)), None);
     }
 }
 
 /// Checks whether a greeting may come from the cluster of which this one is a second bootstrap.
-fn is_claim(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
-    let counts_this_node = greeting.knows_recipient && !cx.was_removed(from);
-    let is_this_cluster_unrestored =
-        cx.cluster_state.generation_info().is_some_and(|own_lineage| own_lineage.origin != Origin::Restore);
+fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting) -> bool {
+    let counts_this_node_as_member = greeting.knows_recipient && !cx.was_removed(from);
+    let is_this_cluster_unrestored = cx
+        .cluster_state
+        .generation_info()
+        .is_some_and(|generation_info| generation_info.origin != Origin::Restore);
     let has_same_bootstrap = greeting.origin == Origin::Bootstrap
         && greeting.initial_voters.as_ref() == cx.formation.standing().cluster();
-    counts_this_node && is_this_cluster_unrestored && has_same_bootstrap
+    counts_this_node_as_member && is_this_cluster_unrestored && has_same_bootstrap
 }
 
 /// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that
 /// has answered with another lineage.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
-    node == cx.config.id || routes.any(|name| name != address && !cx.links.is_foreign(name))
+    node == cx.config.id || routes.any(|route| route != address && !cx.links.is_foreign(route))
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ const NOTICE_TTL: Duration = Duration::from_secs(10);
 /// Difference up to which two cluster times count as equal, because a message takes a while.
 const AGE_TOLERANCE: Duration = Duration::from_secs(1);
 /// Maximum number of nodes of other clusters that are remembered. Further ones are ignored.
-const NODES_MAX: usize = 64;
+const FOREIGN_NODES_MAX: usize = 64;
 
 /// Nodes of other clusters that this node has met.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -78,13 +78,13 @@ struct OlderClusterReport {
 /// The time for which another cluster has had a leader, as that leader has reported it.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct ReportedAge {
-    time: ClusterTime,
+    age: ClusterTime,
     received_at: Instant,
 }
 
 impl ReportedAge {
     fn at(self, now: Instant) -> ClusterTime {
-        self.time.after(now.saturating_since(self.received_at))
+        self.age.after(now.saturating_since(self.received_at))
     }
 }
 
@@ -185,10 +185,10 @@ impl OtherClusters {
         &mut self,
         cx: &mut Context,
         from: NodeId,
-        formation_state: &FormationState,
+        peer_formation: &FormationState,
     ) {
         let Some(our_voters) = cx.formation.standing().cluster() else {
-            match formation_state.cluster() {
+            match peer_formation.cluster() {
                 Some(their_voters) => {
                     self.record_foreign_node(cx, from, ForeignNode::Uncompared(their_voters.clone()))
                 }
@@ -198,13 +198,13 @@ impl OtherClusters {
             }
             return;
         };
-        if let FormationState::Joining { cluster, token, .. } = formation_state
+        if let FormationState::Joining { cluster, token, .. } = peer_formation
             && cluster != our_voters
             && !self.is_of_older_cluster(from)
         {
             return self.record_foreign_node(cx, from, ForeignNode::Joining(*token));
         }
-        match formation_state.cluster() {
+        match peer_formation.cluster() {
             Some(their_voters) if their_voters != our_voters => {
                 if !self.is_proved_foreign(from) {
                     self.record_foreign_node(
@@ -288,7 +288,7 @@ impl OtherClusters {
 
     fn observe_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
         self.unknown_leaders.retain(|_, observation| observation.is_running(cx));
-        if self.unknown_leaders.len() >= NODES_MAX && !self.unknown_leaders.contains_key(&from) {
+        if self.unknown_leaders.len() >= FOREIGN_NODES_MAX && !self.unknown_leaders.contains_key(&from) {
             return;
         }
         let new_observation = Observation {
@@ -349,7 +349,7 @@ impl OtherClusters {
         let mut foreign_nodes =
             self.foreign_nodes.iter().filter(|(_, foreign_node)| has_other_initial_voters(foreign_node));
         foreign_nodes
-            .find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true))
+            .find(|(_, foreign_node)| is_other_cluster_older(cx, foreign_node) == Some(true))
             .map(|(node, _)| *node)
     }
 
@@ -363,7 +363,7 @@ impl OtherClusters {
     }
 
     fn record_foreign_node(&mut self, cx: &mut Context, from: NodeId, foreign_node: ForeignNode) {
-        if self.foreign_nodes.len() >= NODES_MAX && !self.foreign_nodes.contains_key(&from) {
+        if self.foreign_nodes.len() >= FOREIGN_NODES_MAX && !self.foreign_nodes.contains_key(&from) {
             return;
         }
         let previous_refusal = self.split_brain_refusal(cx);
@@ -402,7 +402,7 @@ impl OtherClusters {
         if let Some(ForeignNode::OtherInitialVoters(initial_voters, _)) = self.foreign_nodes.get(&from) {
             let foreign_node = ForeignNode::OtherInitialVoters(
                 initial_voters.clone(),
-                Some(ReportedAge { time: cluster_age, received_at: cx.now }),
+                Some(ReportedAge { age: cluster_age, received_at: cx.now }),
             );
             self.record_foreign_node(cx, from, foreign_node);
         }
@@ -423,7 +423,7 @@ impl OtherClusters {
         else {
             return false;
         };
-        is_tie(age.at(cx.now), cx.cluster_time()) && is_older(cx, foreign_node) == Some(false)
+        is_tie(age.at(cx.now), cx.cluster_time()) && is_other_cluster_older(cx, foreign_node) == Some(false)
     }
 
     /// Returns the message for operators about another cluster, if there is one.
@@ -438,7 +438,7 @@ impl OtherClusters {
                     our_voters.clone()
                 }
             };
-            let is_older = is_older(cx, foreign_node);
+            let is_older = is_other_cluster_older(cx, foreign_node);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs: their_voters, is_older })
         });
         // If there are several, report the older one.
@@ -447,9 +447,11 @@ impl OtherClusters {
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one, or observes an unknown leader.
     pub(in crate::node) fn check_accepts_writes(&self, cx: &Context) -> Result<(), Rejection> {
-        let older_cluster =
-            self.foreign_nodes.iter().find(|(_, foreign_node)| is_older(cx, foreign_node) == Some(true));
-        if let Some((node, _)) = older_cluster {
+        let older_node_entry = self
+            .foreign_nodes
+            .iter()
+            .find(|(_, foreign_node)| is_other_cluster_older(cx, foreign_node) == Some(true));
+        if let Some((node, _)) = older_node_entry {
             return Err(Rejection::YoungerCluster { member: *node });
         }
         if let Some(OlderClusterReport { node: member, expires_at }) = self.older_cluster_report
@@ -560,7 +562,7 @@ fn send_cluster_age(cx: &mut Context, to: NodeId) {
 }
 
 /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
-fn is_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
+fn is_other_cluster_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bool> {
     match foreign_node {
         ForeignNode::Joining(_) | ForeignNode::Uncompared(_) => None,
         ForeignNode::Older => Some(true),

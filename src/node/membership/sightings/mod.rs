@@ -66,7 +66,7 @@ pub(in crate::node) struct Sightings {
 struct LaterGeneration {
     expires_at: Instant,
     /// Its nodes that have greeted this one.
-    claims: SortedMap<NodeId, Claim>,
+    greeting_nodes: SortedMap<NodeId, GreetingNode>,
     reported_displacement: Option<ReportedDisplacement>,
     /// A member that has halted for it.
     halted_member: Option<NodeId>,
@@ -75,7 +75,7 @@ struct LaterGeneration {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Claim {
+struct GreetingNode {
     expires_at: Instant,
     origin: Origin,
     /// The addresses at which the node has answered.
@@ -101,8 +101,8 @@ struct Suspicion {
 impl Sightings {
     /// Reads the log of a node that starts. It may not know yet that these entries are committed, but they are true anyway.
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
-        for entry in entries.iter().filter_map(Entry::command) {
-            if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(entry) {
+        for command in entries.iter().filter_map(Entry::command) {
+            if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(command) {
                 self.coexistence.record(generation, members);
             }
         }
@@ -123,15 +123,18 @@ impl Sightings {
         cx: &mut Context,
         from: NodeId,
         greeting: &Greeting,
-        answered_at: Option<PeerName>,
+        answering_address: Option<PeerName>,
     ) {
         let expires_at = cx.now + FOREIGN_TTL;
         let Some(later_generation) = self.track_generation(cx, greeting.lineage.generation()) else { return };
-        if later_generation.claims.len() < NODES_MAX || later_generation.claims.contains_key(&from) {
-            let new_claim = || Claim { expires_at, origin: greeting.origin, addresses: BTreeSet::new() };
-            let claim = later_generation.claims.entry(from).or_insert_with(new_claim);
-            claim.expires_at = expires_at;
-            claim.addresses.extend(answered_at);
+        if later_generation.greeting_nodes.len() < NODES_MAX
+            || later_generation.greeting_nodes.contains_key(&from)
+        {
+            let new_greeting_node =
+                || GreetingNode { expires_at, origin: greeting.origin, addresses: BTreeSet::new() };
+            let greeting_node = later_generation.greeting_nodes.entry(from).or_insert_with(new_greeting_node);
+            greeting_node.expires_at = expires_at;
+            greeting_node.addresses.extend(answering_address);
         }
         self.update_expects_halt(cx);
     }
@@ -198,7 +201,7 @@ impl Sightings {
     /// `is_current` says whether this node has applied all entries that it can get.
     pub(in crate::node) fn review(&mut self, cx: &mut Context, is_current: bool) -> Option<Superseded> {
         self.later_generations.retain(|_, later_generation| {
-            later_generation.claims.retain(|_, claim| cx.now < claim.expires_at);
+            later_generation.greeting_nodes.retain(|_, greeting_node| cx.now < greeting_node.expires_at);
             cx.now < later_generation.expires_at
         });
         self.update_expects_halt(cx);
@@ -209,12 +212,12 @@ impl Sightings {
         for generation in self.later_generations.keys().copied().collect::<Vec<Generation>>() {
             let own_suspicion = if is_current { self.displacement(cx, generation) } else { None };
             let suspicion = own_suspicion.or_else(|| self.unrefuted_halt(cx, generation));
-            let is_in_doubt = self.is_in_doubt(cx, generation);
-            let is_suspected = suspicion.is_some() || self.is_reported(cx, generation);
+            let seems_displaced = self.seems_displaced(cx, generation);
+            let is_suspected = suspicion.is_some() || self.is_displacement_reported(cx, generation);
             self.share_evidence(cx, generation, suspicion.and_then(|suspicion| suspicion.displaced));
             self.probe_unproven_members(cx, generation);
             let later_generation = self.later_generations.get_mut(&generation)?;
-            if !is_in_doubt {
+            if !seems_displaced {
                 later_generation.suspicious_reviews = 0;
             } else if is_suspected {
                 later_generation.suspicious_reviews = later_generation.suspicious_reviews.saturating_add(1);
@@ -250,7 +253,8 @@ impl Sightings {
 
     /// Finds out whether a place seems taken. If it did not before, the other members learn of it at once.
     fn update_expects_halt(&mut self, cx: &Context) {
-        let expects_halt = self.later_generations.keys().any(|generation| self.is_in_doubt(cx, *generation));
+        let expects_halt =
+            self.later_generations.keys().any(|generation| self.seems_displaced(cx, *generation));
         if expects_halt && !self.expects_halt {
             self.next_review_at = cx.now;
         }
@@ -258,10 +262,10 @@ impl Sightings {
     }
 
     /// Checks whether a generation seems to have taken the place of a member, according to this node or another one.
-    fn is_in_doubt(&self, cx: &Context, generation: Generation) -> bool {
+    fn seems_displaced(&self, cx: &Context, generation: Generation) -> bool {
         self.displacement(cx, generation).is_some()
             || self.unrefuted_halt(cx, generation).is_some()
-            || self.is_reported(cx, generation)
+            || self.is_displacement_reported(cx, generation)
     }
 
     /// Returns a place that this node itself finds taken.
@@ -273,7 +277,7 @@ impl Sightings {
     }
 
     /// Checks whether another member finds a place taken, and this node has no objection.
-    fn is_reported(&self, cx: &Context, generation: Generation) -> bool {
+    fn is_displacement_reported(&self, cx: &Context, generation: Generation) -> bool {
         let reported_displacement = self
             .later_generations
             .get(&generation)
@@ -301,9 +305,9 @@ impl Sightings {
         let coexisting = self.coexisting_members(cx, generation);
         let Some(later_generation) = self.later_generations.get(&generation) else { return Vec::new() };
         later_generation
-            .claims
+            .greeting_nodes
             .iter()
-            .map(|(node, claim)| (*node, classify(claim.evidence(cx, *node), &coexisting)))
+            .map(|(node, greeting_node)| (*node, classify(greeting_node.evidence(cx, *node), &coexisting)))
             .collect()
     }
 
@@ -318,12 +322,12 @@ impl Sightings {
     fn probe_unproven_members(&self, cx: &mut Context, generation: Generation) {
         let coexisting = self.coexisting_members(cx, generation);
         let unproven_members = cx.other_members().filter(|member| !coexisting.contains(member));
-        for link in unproven_members
+        for address in unproven_members
             .flat_map(|member| cx.links.addresses_in_cluster(member))
             .cloned()
             .collect::<Vec<PeerName>>()
         {
-            send_greeting(cx, &link);
+            send_greeting(cx, &address);
         }
     }
 
@@ -333,7 +337,7 @@ impl Sightings {
         let is_unrecorded = cx.metadata().feature_level() >= COPIES_RECORDED
             && cx.cluster_state.coexistence().members_beside(generation).count() < coexisting.len();
         if displaced.is_some() {
-            for member in reached_members(cx) {
+            for member in connected_members(cx) {
                 send(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
         } else if is_unrecorded && cx.is_leader() {
@@ -345,7 +349,7 @@ impl Sightings {
     }
 }
 
-impl Claim {
+impl GreetingNode {
     fn evidence(&self, cx: &Context, node: NodeId) -> Evidence {
         let id_status = if cx.is_name_revoked(node) || was_removed_by_operator(cx, node) {
             IdStatus::RemovedOrRevoked
@@ -377,7 +381,7 @@ impl Part for Sightings {
 
 /// Tells the other members that this node halts for a later generation, which they may not reach themselves.
 pub(in crate::node) fn announce_superseded(cx: &mut Context, superseding_lineage: Lineage) {
-    for member in reached_members(cx) {
+    for member in connected_members(cx) {
         cx.send_to(member, PeerMessage::Superseded(superseding_lineage));
     }
 }
@@ -386,7 +390,7 @@ fn send(cx: &mut Context, to: NodeId, sighting: Sighting) {
     cx.send_to(to, PeerMessage::Sighting(Box::new(sighting)));
 }
 
-fn reached_members(cx: &Context) -> Vec<NodeId> {
+fn connected_members(cx: &Context) -> Vec<NodeId> {
     cx.links
         .connected_nodes()
         .into_iter()
@@ -410,7 +414,7 @@ fn was_removed_by_operator(cx: &Context, node: NodeId) -> bool {
 
 /// Checks whether this cluster's own recovery or restore has left a node behind.
 fn was_left_behind(cx: &Context, node: NodeId) -> bool {
-    cx.cluster_state.forced_recovery().is_some_and(|loss| loss.former_members.contains_key(&node))
+    cx.cluster_state.forced_recovery().is_some_and(|recovery| recovery.former_members.contains_key(&node))
 }
 
 #[cfg(test)]

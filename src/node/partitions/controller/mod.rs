@@ -36,7 +36,7 @@ pub(in crate::node) struct ControllerHost {
     controller: Option<Controller>,
     next_review_at: Option<Instant>,
     /// Whether the circuit breaker was open at the last review, because many nodes seemed to have failed at once.
-    is_braking: bool,
+    is_circuit_breaker_open: bool,
     /// The search that the driver runs.
     search_job: Option<JobId>,
 }
@@ -157,10 +157,10 @@ impl Part for ControllerHost {
         if controller.wants_search() {
             self.search_job.get_or_insert(JobId::at(cx.now));
         }
-        if review.is_braking && !self.is_braking {
+        if review.is_braking && !self.is_circuit_breaker_open {
             cx.emit_event(Event::ManySeemGone);
         }
-        self.is_braking = review.is_braking;
+        self.is_circuit_breaker_open = review.is_braking;
         for command in review.commands {
             cx.propose_metadata(command);
         }

@@ -49,7 +49,7 @@ use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 /// Time after which the next replica is asked. A later answer still counts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after all ranges were tried.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 /// Pause after a range that needs no request. It bounds the work of a step.
 const SKIP_DELAY: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
@@ -61,9 +61,9 @@ const DAMAGED_RANGES_MAX: usize = 16_384;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Repair {
     scrub: Scrub,
-    damaged: Ranges,
+    damaged_ranges: Ranges,
     repaired_batches: u64,
-    reported_at: Option<Instant>,
+    last_reported_at: Option<Instant>,
     /// Time of the next request.
     next_request_at: Option<Instant>,
     /// Start of the ranges that were not tried in this round.
@@ -72,11 +72,11 @@ pub(in crate::node) struct Repair {
     attempt: Option<Attempt>,
     /// Batches that wait until the store has completed its task.
     fetched_batches: Option<(BatchSource, Vec<Batch>)>,
-    running: Option<RunningTask>,
+    running_task: Option<RunningTask>,
     /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
-    task: Option<Upkeep>,
+    task_for_driver: Option<Upkeep>,
     /// Disk reads in progress, at most one for each node that has asked.
-    reads: SortedMap<NodeId, PendingRead>,
+    reads_by_requester: SortedMap<NodeId, PendingRead>,
     last_read_number: u64,
 }
 
@@ -126,18 +126,18 @@ impl Repair {
     }
 
     pub(in crate::node) fn integrity(&self) -> Integrity {
-        let damaged_batches = to_u64(self.damaged.len());
+        let damaged_batches = to_u64(self.damaged_ranges.len());
         Integrity { damaged_batches, repaired_batches: self.repaired_batches, ..self.scrub.progress() }
     }
 
     /// Returns whether some of these records are known to be damaged.
     pub(in crate::node) fn has_damage(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
-        self.damaged.overlaps(partition, offsets)
+        self.damaged_ranges.overlaps(partition, offsets)
     }
 
     /// Returns whether the store has a task of the scrub or the repair.
     pub(in crate::node) fn is_running(&self) -> bool {
-        self.running.is_some()
+        self.running_task.is_some()
     }
 
     /// Handles that the disk cannot read the record at an offset.
@@ -149,15 +149,15 @@ impl Repair {
         reason: String,
     ) {
         self.report_damage(cx, reason);
-        if !self.damaged.overlaps(partition, offset..offset.next()) {
+        if !self.damaged_ranges.overlaps(partition, offset..offset.next()) {
             self.record_damage(cx, partition, offset..offset.next());
             self.scrub.expedite(cx.now);
         }
     }
 
     fn record_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
-        if self.damaged.len() < DAMAGED_RANGES_MAX {
-            self.damaged.insert(partition, offsets);
+        if self.damaged_ranges.len() < DAMAGED_RANGES_MAX {
+            self.damaged_ranges.insert(partition, offsets);
         }
         if self.attempt.is_none() {
             self.next_request_at = Some(cx.now);
@@ -167,22 +167,22 @@ impl Repair {
     }
 
     fn report_damage(&mut self, cx: &mut Context, reason: String) {
-        if self.reported_at.is_none_or(|reported_at| reported_at + REPORT_INTERVAL <= cx.now) {
-            self.reported_at = Some(cx.now);
+        if self.last_reported_at.is_none_or(|reported_at| reported_at + REPORT_INTERVAL <= cx.now) {
+            self.last_reported_at = Some(cx.now);
             cx.emit_event(Event::RecordsUnreadable { reason });
         }
     }
 
     /// Starts the task and sends the request that are due.
     pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
-        if self.running.is_none() {
+        if self.running_task.is_none() {
             if let Some((source, batches)) = self.fetched_batches.take() {
-                self.task = Some(Upkeep::Repair { partition: source.partition, batches });
-                self.running = Some(RunningTask::Repair(source));
+                self.task_for_driver = Some(Upkeep::Repair { partition: source.partition, batches });
+                self.running_task = Some(RunningTask::Repair(source));
             } else if self.scrub.next_step_at.is_some_and(|due_at| due_at <= cx.now) {
                 self.scrub.next_step_at = None;
-                self.task = Some(Upkeep::Scrub);
-                self.running = Some(RunningTask::Scrub);
+                self.task_for_driver = Some(Upkeep::Scrub);
+                self.running_task = Some(RunningTask::Scrub);
             }
         }
         if self.next_request_at.is_some_and(|due_at| due_at <= cx.now) {
@@ -195,7 +195,7 @@ impl Repair {
 
     /// Takes the task for the store. The log may have been truncated since its batches arrived, so they are checked again.
     pub(in crate::node) fn take_task(&mut self, replicas: Option<&Replicas>) -> Option<Upkeep> {
-        let mut task = self.task.take()?;
+        let mut task = self.task_for_driver.take()?;
         if let Upkeep::Repair { partition, batches } = &mut task {
             let replica = replicas.and_then(|replicas| replicas.replica(*partition));
             batches.retain(|batch| replica.is_some_and(|replica| is_in_durable_log(batch, replica)));
@@ -209,39 +209,42 @@ impl Repair {
             self.attempt = self.next_attempt(cx, replicas);
         }
         let Some(attempt) = &mut self.attempt else { return };
-        let Some(session) = replicas.session() else { return };
-        let request =
-            RepairRequest { session, partition: attempt.partition, offsets: attempt.offsets.clone() };
+        let Some(node_epoch) = replicas.session() else { return };
+        let request = RepairRequest {
+            session: node_epoch,
+            partition: attempt.partition,
+            offsets: attempt.offsets.clone(),
+        };
         attempt.awaited_node = attempt.untried_nodes.pop();
         self.next_request_at = Some(cx.now + REQUEST_TIMEOUT);
         match attempt.awaited_node {
             Some(node) if node != cx.config.id => {
                 cx.send_to(node, PeerMessage::Repair(RepairMessage::Request(request)))
             }
-            Some(_) | None => self.serve(cx, replicas, cx.config.id, request),
+            Some(_) | None => self.begin_read(cx, replicas, cx.config.id, request),
         }
     }
 
     /// Chooses the next range. If there is none to ask for, schedules the next call.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
-        let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
-            self.backoff = BACKOFF.after(self.backoff);
-            self.next_request_at = (self.damaged.len() > 0).then(|| cx.now + self.backoff);
+        let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor.take()).next() else {
+            self.backoff = ROUND_BACKOFF.after(self.backoff);
+            self.next_request_at = (self.damaged_ranges.len() > 0).then(|| cx.now + self.backoff);
             return None;
         };
         self.cursor = Some((partition, offsets.end));
         self.next_request_at = Some(cx.now + SKIP_DELAY);
         let Some(replica) = replicas.replica(partition) else {
             if !replicas.has_log(partition) {
-                self.damaged.remove(partition, offsets);
+                self.damaged_ranges.remove(partition, offsets);
             }
             return None;
         };
         let log = replica.log();
         let partition_record = &replica.view().partition;
         let retained_offsets = offsets.start.max(log.start)..offsets.end.min(log.end);
-        self.damaged.remove(partition, offsets);
-        self.damaged.insert(partition, retained_offsets.clone());
+        self.damaged_ranges.remove(partition, offsets);
+        self.damaged_ranges.insert(partition, retained_offsets.clone());
         let mut untried_nodes = partition_record.replicas.clone();
         // The last one is tried first: the ISR, then the other replicas, then this node's own disk.
         untried_nodes.sort_by_key(|node| (*node != cx.config.id, partition_record.in_sync.contains(node)));
@@ -261,7 +264,7 @@ impl Repair {
         message: RepairMessage,
     ) {
         match message {
-            RepairMessage::Request(request) => self.serve(cx, replicas, from, request),
+            RepairMessage::Request(request) => self.begin_read(cx, replicas, from, request),
             RepairMessage::Answer(request, batches) => {
                 self.handle_response(cx, replicas, from, &request, batches)
             }
@@ -269,46 +272,62 @@ impl Repair {
     }
 
     /// Reads the records that a node asks for.
-    fn serve(&mut self, cx: &mut Context, replicas: &Replicas, to: NodeId, request: RepairRequest) {
+    fn begin_read(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        requester: NodeId,
+        request: RepairRequest,
+    ) {
         let RepairRequest { partition, offsets: Range { start, end }, .. } = request;
-        let has_record = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
-        if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_record) {
-            return self.answer_request(cx, to, request, Vec::new());
+        let has_first_record =
+            |replica: &Replica| (replica.log().start..replica.log().durable).contains(&start);
+        if self.reads_by_requester.contains_key(&requester)
+            || !replicas.replica(partition).is_some_and(has_first_record)
+        {
+            return self.answer_request(cx, requester, request, Vec::new());
         }
         self.last_read_number += 1;
-        let bytes =
+        let bytes_max =
             cx.config.partitioning.as_ref().map_or(0, |partitioning| partitioning.replicas.answer_bytes);
-        self.reads.insert(to, PendingRead { number: self.last_read_number, request });
-        let read = Read { partition, from: start, until: end, bytes };
+        self.reads_by_requester.insert(requester, PendingRead { number: self.last_read_number, request });
+        let read = Read { partition, from: start, until: end, bytes: bytes_max };
         cx.outputs.push_back(Output::Read { id: Reader::Repair(self.last_read_number).into(), read });
     }
 
     /// Answers the request for which the read with this number has ended.
     pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, read_number: u64, batches: Vec<Batch>) {
-        if let Some((to, request)) = self.end_read(read_number) {
-            self.answer_request(cx, to, request, batches);
+        if let Some((requester, request)) = self.end_read(read_number) {
+            self.answer_request(cx, requester, request, batches);
         }
     }
 
     pub(in crate::node) fn handle_unreadable(&mut self, cx: &mut Context, read_number: u64, reason: String) {
-        if let Some((to, request)) = self.end_read(read_number) {
+        if let Some((requester, request)) = self.end_read(read_number) {
             self.handle_damage(cx, request.partition, request.offsets.start, reason);
-            self.answer_request(cx, to, request, Vec::new());
+            self.answer_request(cx, requester, request, Vec::new());
         }
     }
 
     fn end_read(&mut self, read_number: u64) -> Option<(NodeId, RepairRequest)> {
-        let (to, read) = self.reads.extract_if(.., |_, read| read.number == read_number).next()?;
-        Some((to, read.request))
+        let (requester, read) =
+            self.reads_by_requester.extract_if(.., |_, read| read.number == read_number).next()?;
+        Some((requester, read.request))
     }
 
-    fn answer_request(&mut self, cx: &mut Context, to: NodeId, request: RepairRequest, batches: Vec<Batch>) {
-        if to != cx.config.id {
-            return cx.send_to(to, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
+    fn answer_request(
+        &mut self,
+        cx: &mut Context,
+        requester: NodeId,
+        request: RepairRequest,
+        batches: Vec<Batch>,
+    ) {
+        if requester != cx.config.id {
+            return cx.send_to(requester, PeerMessage::Repair(RepairMessage::Answer(request, batches)));
         }
         match offsets_of(&batches) {
             Some(readable_offsets) => self.mark_readable(cx, request.partition, readable_offsets),
-            None => self.on_source_failed(cx, to, &request),
+            None => self.on_source_failed(cx, requester, &request),
         }
     }
 
@@ -337,7 +356,7 @@ impl Repair {
         }
         batches.truncate(usable_count);
         match offsets_of(&batches) {
-            Some(offsets) if self.damaged.overlaps(partition, offsets.clone()) => {
+            Some(offsets) if self.damaged_ranges.overlaps(partition, offsets.clone()) => {
                 self.fetched_batches = Some((BatchSource { partition, offsets, from }, batches));
                 self.next_request_at = None;
             }
@@ -363,23 +382,23 @@ impl Repair {
         self.attempt = None;
         self.next_request_at = Some(cx.now);
         self.backoff = Duration::ZERO;
-        self.damaged.remove(partition, offsets);
+        self.damaged_ranges.remove(partition, offsets);
     }
 
     /// Handles the result of the store's task. Returns whether the store wants a snapshot.
     pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
-        match (self.running.take(), result) {
+        match (self.running_task.take(), result) {
             (Some(RunningTask::Scrub), UpkeepResult::Scrubbed(scrubbed)) => {
                 self.scrub.end_step(cx.now, Some(&scrubbed));
-                if let Some((PartitionId { topic, number: read_number }, Range { start, end })) =
+                if let Some((PartitionId { topic, number: partition_number }, Range { start, end })) =
                     scrubbed.damaged.first()
                 {
-                    let range = format!(
-                        "the records from offset {start} of partition {read_number} of topic {topic}"
+                    let subject = format!(
+                        "the records from offset {start} of partition {partition_number} of topic {topic}"
                     );
                     self.report_damage(
                         cx,
-                        format!("{range} are damaged; the log goes on at offset {end}; check the disk"),
+                        format!("{subject} are damaged; the log goes on at offset {end}; check the disk"),
                     );
                 }
                 for (partition, offsets) in scrubbed.damaged {
@@ -408,7 +427,7 @@ impl Repair {
                 UpkeepResult::Scrubbed(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
             ) => {
                 self.attempt = None;
-                self.next_request_at = Some(cx.now + BACKOFF.max);
+                self.next_request_at = Some(cx.now + ROUND_BACKOFF.max);
             }
             (None, _) => {}
         }
@@ -418,7 +437,7 @@ impl Repair {
 
 impl Part for Repair {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let task_due_at = if self.running.is_some() {
+        let task_due_at = if self.running_task.is_some() {
             None
         } else if self.fetched_batches.is_some() {
             Some(cx.now)
@@ -439,9 +458,9 @@ fn is_in_durable_log(batch: &Batch, replica: &Replica) -> bool {
     };
     let log = replica.log();
     let first = batch.first.max(log.start);
-    let has_epoch_before = |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
+    let ends_with_batch_epoch = |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
     let is_in_log = first < end && end <= log.durable;
-    is_in_log && has_epoch_before(first.next()) && has_epoch_before(end)
+    is_in_log && ends_with_batch_epoch(first.next()) && ends_with_batch_epoch(end)
 }
 
 fn offsets_of(batches: &[Batch]) -> Option<Range<Offset>> {

@@ -225,7 +225,11 @@ fn copy_that_reaches_into_the_next_leader_epoch_is_not_part_of_the_log() {
 
 #[test]
 fn image_keeps_a_task_that_the_driver_has_not_taken() {
-    let repair = Repair { running: Some(RunningTask::Scrub), task: Some(Upkeep::Scrub), ..Repair::default() };
+    let repair = Repair {
+        running_task: Some(RunningTask::Scrub),
+        task_for_driver: Some(Upkeep::Scrub),
+        ..Repair::default()
+    };
     let mut image: Repair = codec::decode_state(&codec::encode(&repair)).unwrap();
     assert_eq!(image.take_task(None), Some(Upkeep::Scrub));
 }

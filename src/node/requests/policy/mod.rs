@@ -48,10 +48,10 @@ impl LoggedPolicy {
             if CallerInfo::is_in(command) {
                 self.is_in_use = true;
             }
-            let control = ControlEntry::read(command);
-            if let Some(ControlEntry::Access(change)) = control {
+            let control_entry = ControlEntry::read(command);
+            if let Some(ControlEntry::Access(change)) = control_entry {
                 self.append(index, *change);
-            } else if let Some(ControlEntry::InForce(_)) = control {
+            } else if let Some(ControlEntry::InForce(_)) = control_entry {
                 self.last_activation_index = self.last_activation_index.max(index);
             }
         }

@@ -120,8 +120,8 @@ impl Reads {
     /// Begins a round with all queued reads, unless one is in progress. A leader with a lease needs no round, except to
     /// renew the lease. Returns the number of a round that this leader has to pass to Raft.
     pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
-        let must_renew = self.confirm_by_lease(cx);
-        let is_needed = must_renew || !self.queued_readers.is_empty();
+        let must_renew_lease = self.confirm_by_lease(cx);
+        let is_needed = must_renew_lease || !self.queued_readers.is_empty();
         if self.round.is_some() || !is_needed {
             return None;
         }

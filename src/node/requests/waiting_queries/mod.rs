@@ -45,7 +45,7 @@ pub(in crate::node) struct WaitingQueries {
     /// In the order of their release.
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.
-    bytes: usize,
+    query_bytes: usize,
     last_number: u64,
     repeated_in_turn: usize,
     /// The value of `last_number` when the driver last asked for the new queries. It affects no output.
@@ -68,7 +68,7 @@ impl WaitingQueries {
     /// Returns whether another query may wait. Together, they may have as many bytes as all other pending queries.
     pub(in crate::node) fn has_capacity(&self, query: &Query, limits: &Limits) -> bool {
         self.waiting.len() + self.released.len() < WAITING_MAX
-            && self.bytes + query.bytes.len() <= limits.reads_bytes_max
+            && self.query_bytes + query.bytes.len() <= limits.reads_bytes_max
     }
 
     /// Returns the queries that have begun to wait since the last call, and still do.
@@ -79,7 +79,7 @@ impl WaitingQueries {
 
     /// Holds a query until a key with this prefix changes.
     pub(in crate::node) fn hold(&mut self, now: Instant, id: RequestId, query: Query, prefix: Bytes) {
-        self.bytes += query.bytes.len();
+        self.query_bytes += query.bytes.len();
         let number = self.next_number();
         *self.count_by_prefix_length.entry(prefix.len()).or_default() += 1;
         let prefix = Prefix(prefix);
@@ -131,7 +131,7 @@ impl WaitingQueries {
         let (&first_number, _) = self.released.iter().next()?;
         let (id, query) = self.released.remove(&first_number)?;
         self.repeated_in_turn += 1;
-        self.bytes -= query.bytes.len();
+        self.query_bytes -= query.bytes.len();
         Some((id, query))
     }
 
@@ -185,7 +185,7 @@ impl Part for WaitingQueries {
     fn handle_halt(&mut self, cx: &mut Context) {
         let all_numbers = self.affected_by(None);
         self.release(&all_numbers, cx.applied);
-        self.bytes = 0;
+        self.query_bytes = 0;
         for (_, (id, _)) in core::mem::take(&mut self.released).iter() {
             cx.reject_request(*id, Rejection::Halted);
         }

@@ -199,10 +199,10 @@ fn queries_beyond_the_limit_of_bytes_are_answered_without_waiting() {
         world.watch("long", Range::prefix(vec![b'a'; 500]), after);
     }
     let held = world.part().waiting.len();
-    assert!((1..5).contains(&held) && world.part().bytes <= 3500, "{held} are held");
+    assert!((1..5).contains(&held) && world.part().query_bytes <= 3500, "{held} are held");
     assert_eq!(world.changes_after(0), vec![("long", 0); 5 - held]);
     assert_eq!(world.changes_after(5), vec![("long", 0); held]);
-    assert_eq!(world.part().bytes, 0);
+    assert_eq!(world.part().query_bytes, 0);
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(in crate::node) struct LeaseTimer {
     /// The last timer entries of this term, while timers are left that were due at their time.
     burst: Option<Burst>,
     /// Whether the state machine may have queries that use the time. The key-value store has none.
-    has_queries: bool,
+    may_query_time: bool,
     /// Whether followers need an entry to know the time.
     must_announce_time: bool,
 }
@@ -72,13 +72,13 @@ fn is_timer_due(cx: &Context) -> bool {
 
 impl LeaseTimer {
     pub(in crate::node) fn start(rules: &Rules) -> LeaseTimer {
-        LeaseTimer { has_queries: rules.name() != Some(KeyValue::NAME), ..LeaseTimer::default() }
+        LeaseTimer { may_query_time: rules.name() != Some(KeyValue::NAME), ..LeaseTimer::default() }
     }
 
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
     pub(in crate::node) fn announce_time_soon(&mut self, cx: &Context) {
         self.must_announce_time =
-            self.has_queries && cx.is_leader() && cx.metadata().feature_level() >= SHARED_TIME;
+            self.may_query_time && cx.is_leader() && cx.metadata().feature_level() >= SHARED_TIME;
     }
 
     /// Returns whether the entries that this leader has appended for the time are on its disk.
@@ -162,7 +162,7 @@ impl Part for LeaseTimer {
     }
 
     fn handle_leave(&mut self, cx: &mut Context) {
-        let is_time_observed = self.has_queries && cx.metadata().feature_level() >= SHARED_TIME;
+        let is_time_observed = self.may_query_time && cx.metadata().feature_level() >= SHARED_TIME;
         if cx.is_leader() && (is_time_observed || next_checkpoint(cx).is_some()) {
             self.append_time(cx);
         }

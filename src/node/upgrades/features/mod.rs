@@ -67,15 +67,15 @@ const REGISTRATION_RETRY_FACTOR: u32 = 3;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Registrations {
     /// Time at which this leader began to wait for the registrations.
-    collecting_since: Option<Instant>,
+    collection_started_at: Option<Instant>,
     /// Time at which it last asked for them.
     last_request_at: Option<Instant>,
     /// Time before which it does not try again to raise the level for a lease.
-    next_lease_attempt_at: Instant,
+    next_raise_for_leases_at: Instant,
     /// Time before which it does not ask for registrations again while it tries that.
     next_collection_at: Instant,
     /// Time at which the leader of a new cluster tries it the next time.
-    next_raise_at: Instant,
+    next_initial_raise_at: Instant,
     /// Index of the last registration of each node that this leader has appended.
     registration_indexes: SortedMap<NodeId, LogIndex>,
 }
@@ -92,10 +92,10 @@ impl Registrations {
             return rejection;
         }
         let timeout = cx.election_timeout() * REGISTRATION_TIMEOUT_FACTOR;
-        let collection_time = self.collecting_since.map(|began_at| cx.now.saturating_since(began_at));
+        let collection_time = self.collection_started_at.map(|began_at| cx.now.saturating_since(began_at));
         if collection_time.is_none_or(|collection_time| collection_time > timeout * REGISTRATION_RETRY_FACTOR)
         {
-            self.collecting_since = Some(cx.now);
+            self.collection_started_at = Some(cx.now);
             self.last_request_at = None;
         } else if collection_time.is_some_and(|collection_time| collection_time > timeout) {
             return rejection;
@@ -118,11 +118,11 @@ impl Registrations {
     /// registers, causes few entries in the log.
     pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
         let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
-        if !is_needed || cx.now < self.next_lease_attempt_at {
+        if !is_needed || cx.now < self.next_raise_for_leases_at {
             return;
         }
         let delay = cx.election_timeout();
-        self.next_lease_attempt_at = cx.now + delay;
+        self.next_raise_for_leases_at = cx.now + delay;
         match try_to_raise(cx, LEASE_READS) {
             Err(rejection) if cx.now >= self.next_collection_at => {
                 let leadership_time =
@@ -136,7 +136,7 @@ impl Registrations {
 
     /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
     pub(in crate::node) fn on_registration(&mut self, cx: &mut Context, registration: &Registration) {
-        let is_wanted = cx.config.partitioning.is_none() && self.collecting_since.is_some();
+        let is_wanted = cx.config.partitioning.is_none() && self.collection_started_at.is_some();
         if is_wanted && !is_registered(cx, registration) {
             // A weight of zero only marks the message as a registration without partitioning.
             self.register(cx, Registration { weight: 1, ..registration.clone() });
@@ -157,12 +157,12 @@ impl Registrations {
 impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        is_raising_first_level(cx).then_some(self.next_raise_at)
+        is_raising_first_level(cx).then_some(self.next_initial_raise_at)
     }
 
     /// Raises the feature level of a new cluster as soon as all of its initial voters have registered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if cx.now < self.next_raise_at {
+        if cx.now < self.next_initial_raise_at {
             return;
         }
         let Some(level) = initial_feature_level(cx) else { return };
@@ -170,7 +170,7 @@ impl Part for Registrations {
         let timing = &cx.config.timing;
         let is_proposed = raise_result == Ok(true);
         let delay = if is_proposed { timing.election_timeout.end } else { timing.heartbeat_interval };
-        self.next_raise_at = cx.now + delay;
+        self.next_initial_raise_at = cx.now + delay;
         if let Err(rejection) = raise_result {
             self.collect_registrations(cx, rejection);
         }
@@ -182,7 +182,7 @@ impl Part for Registrations {
 
     fn handle_metadata_applied(&mut self, cx: &mut Context, ordered: &Ordered) {
         if matches!(ordered.command, Command::RegisterNode(_)) {
-            report_features(cx);
+            register_with_leader(cx);
         }
     }
 }
@@ -190,7 +190,7 @@ impl Part for Registrations {
 /// Returns the level to which this leader still has to raise a new cluster: the highest one that all initial voters understand, as
 /// far as they have registered.
 fn initial_feature_level(cx: &Context) -> Option<u16> {
-    if !cx.is_leader() || !is_new_cluster(cx) {
+    if !cx.is_leader() || !is_within_bootstrap_window(cx) {
         return None;
     }
     let registered_levels = cx.metadata().nodes().map(|(_, record)| record.features);
@@ -198,7 +198,7 @@ fn initial_feature_level(cx: &Context) -> Option<u16> {
     (cx.metadata().feature_level() < level).then_some(level)
 }
 
-fn is_new_cluster(cx: &Context) -> bool {
+fn is_within_bootstrap_window(cx: &Context) -> bool {
     cx.bootstrapped_at.is_some_and(|bootstrapped_at| {
         cx.now < bootstrapped_at + BOOTSTRAP_WINDOW_MIN.max(cx.election_timeout() * BOOTSTRAP_WINDOW_FACTOR)
     })
@@ -206,7 +206,9 @@ fn is_new_cluster(cx: &Context) -> bool {
 
 /// Returns whether this initial member expects its cluster to size the ring. A client that got the metadata now would use another size.
 pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
-    cx.virtual_nodes.is_some() && is_new_cluster(cx) && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
+    cx.virtual_nodes.is_some()
+        && is_within_bootstrap_window(cx)
+        && cx.metadata().feature_level() == FEATURE_LEVEL_FIRST
 }
 
 /// Returns whether the leader of a new cluster is about to raise its feature level.
@@ -288,7 +290,7 @@ fn all_support_level(cx: &Context, level: u16) -> bool {
 
 /// Registers this node with the leader if it has no partitioning, because another node was registered. A weight of
 /// zero means that it can have no replicas.
-fn report_features(cx: &mut Context) {
+fn register_with_leader(cx: &mut Context) {
     let registration = Registration { weight: 0, ..own_registration(cx) };
     let Some(leader) = cx.leader() else { return };
     if leader == cx.config.id {

@@ -68,7 +68,7 @@ pub(in crate::node) struct BinaryVersions {
     /// Time before which this leader does not look for the next version again.
     next_check_at: Instant,
     /// The version that this leader last appended to the log. It may not be active yet.
-    last_appended: Option<RulesInForce>,
+    last_appended_rules: Option<RulesInForce>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -79,7 +79,7 @@ struct PeerBinary {
     /// Hash of its initial state, if it is an initial member and has reported it.
     initial_state_hash: Option<u64>,
     /// Whether another introduction with a lower boot number has arrived since.
-    is_doubted: bool,
+    may_be_outdated: bool,
     /// Time of its last message that was ignored.
     last_ignored_at: Option<Instant>,
     /// Time before which an ignored message does not cause another request for an introduction.
@@ -200,12 +200,12 @@ impl BinaryVersions {
                     .is_none_or(|initial_state_hash| binary.initial_state_hash == Some(initial_state_hash))
             {
                 binary.boot = boot;
-                binary.is_doubted = false;
+                binary.may_be_outdated = false;
                 return;
             }
             // A lower boot number is that of a late message, or of a node with a new disk. Only the node can tell.
-            if binary.boot > boot && !binary.is_doubted {
-                binary.is_doubted = true;
+            if binary.boot > boot && !binary.may_be_outdated {
+                binary.may_be_outdated = true;
                 return self.request_introduction(cx, from);
             }
         }
@@ -213,7 +213,7 @@ impl BinaryVersions {
             boot,
             rules,
             initial_state_hash,
-            is_doubted: false,
+            may_be_outdated: false,
             last_ignored_at: None,
             next_request_at: cx.now,
         };
@@ -249,7 +249,7 @@ impl BinaryVersions {
             cx.add_temporary_peer(from, address);
         }
         let binary = self.peer_binaries.get_mut(&from).expect("it was found above");
-        let is_first_in_a_while =
+        let is_new_problem =
             binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > PROBLEM_TTL);
         binary.last_ignored_at = Some(cx.now);
         if binary.next_request_at <= cx.now {
@@ -257,7 +257,7 @@ impl BinaryVersions {
             binary.next_request_at = cx.now + cx.election_timeout();
             self.request_introduction(cx, from);
         }
-        if is_first_in_a_while && cx.raft.is_some() {
+        if is_new_problem && cx.raft.is_some() {
             self.report_other_machine(cx);
         }
         true
@@ -279,9 +279,9 @@ impl BinaryVersions {
 
     /// Returns whether another initial member has another initial state. Binaries that lack version 1 may encode it differently.
     fn has_other_initial_state(&self, cx: &Context, binary: &PeerBinary) -> bool {
-        let has_first_version = |rules: &Rules| rules.versions().contains(&FIRST_VERSION);
-        let is_comparable =
-            binary.rules == self.own || (has_first_version(&binary.rules) && has_first_version(&self.own));
+        let supports_first_version = |rules: &Rules| rules.versions().contains(&FIRST_VERSION);
+        let is_comparable = binary.rules == self.own
+            || (supports_first_version(&binary.rules) && supports_first_version(&self.own));
         if !is_comparable {
             return false;
         }
@@ -323,11 +323,11 @@ impl BinaryVersions {
         if self.own.name().is_none() || cx.metadata().feature_level() < MACHINE_VERSIONS {
             return Some(Ok(()));
         }
-        let Some(binary) = self.trusted_binary(node) else {
+        let Some(binary) = self.current_binary(node) else {
             self.request_introduction(cx, node);
             return None;
         };
-        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended);
+        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
         let compatibility = if binary.rules.is_same_machine(&self.own) {
             in_force.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
@@ -366,7 +366,7 @@ impl BinaryVersions {
             if cx.last_index() == previous_last_index {
                 return;
             }
-            self.last_appended = Some(version);
+            self.last_appended_rules = Some(version);
             cx.access.last_activation_index = cx.last_index();
         }
     }
@@ -375,12 +375,12 @@ impl BinaryVersions {
         if node == cx.config.id {
             return Some(&self.own);
         }
-        self.trusted_binary(node).map(|binary| &binary.rules)
+        self.current_binary(node).map(|binary| &binary.rules)
     }
 
-    fn trusted_binary(&self, node: NodeId) -> Option<&PeerBinary> {
+    fn current_binary(&self, node: NodeId) -> Option<&PeerBinary> {
         let binary = self.peer_binaries.get(&node)?;
-        if binary.is_doubted { None } else { Some(binary) }
+        if binary.may_be_outdated { None } else { Some(binary) }
     }
 
     /// Returns the members that are not known to support these rules.
@@ -412,7 +412,7 @@ impl BinaryVersions {
         if !awaits_first_command(cx) || *self.own.versions().end() == FIRST_VERSION {
             return false;
         }
-        let last_rules = self.last_appended.as_ref().or(cx.cluster_state.rules());
+        let last_rules = self.last_appended_rules.as_ref().or(cx.cluster_state.rules());
         let has_next_version =
             last_rules.is_none() || matches!(self.rules_after(cx, last_rules), NextVersion::Ready(_));
         let is_new_leader = cx
@@ -467,7 +467,7 @@ impl Part for BinaryVersions {
     /// Forgets the version that this node appended during an earlier leadership.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         self.next_check_at = cx.now;
-        self.last_appended = None;
+        self.last_appended_rules = None;
     }
 }
 

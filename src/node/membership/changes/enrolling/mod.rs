@@ -71,7 +71,7 @@ pub(in crate::node) fn answer_enrollment(
             let now = cx.cluster_time().elapsed();
             Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().status(now)))
         }
-        EnrollmentRequest::Change(change) => enroll(cx, change),
+        EnrollmentRequest::Change(change) => append_change(cx, change),
         EnrollmentRequest::Admit(_) if cx.has_access_control() => Ok(EnrollmentResponse::NeedsProof),
         EnrollmentRequest::AdmitProved(joiner, proof) if !joiner.is_proved_by(&proof) => {
             Err(JoinRefusal::Forged)
@@ -99,8 +99,10 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
     let earlier_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
-    let named_members: BTreeSet<NodeId> = match joiner.replaces {
-        Some(named_id) if Some(named_id) != earlier_id => with_predecessors(named_id).collect(),
+    let requested_members: BTreeSet<NodeId> = match joiner.replaces {
+        Some(requested_predecessor) if Some(requested_predecessor) != earlier_id => {
+            with_predecessors(requested_predecessor).collect()
+        }
         Some(_) | None => BTreeSet::new(),
     };
     let admissions_at_address =
@@ -108,10 +110,10 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let inherited_members: BTreeSet<NodeId> =
         admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
     let is_replaced = |member: &NodeId| match cx.address_of(*member) {
-        Some(address) => named_members.contains(member) || address == joiner.address,
+        Some(address) => requested_members.contains(member) || address == joiner.address,
         // A member that is not listed loses its address when a joining node answers there, and that node may be lost, too.
-        None if named_members.is_empty() => inherited_members.contains(member),
-        None => named_members.contains(member),
+        None if requested_members.is_empty() => inherited_members.contains(member),
+        None => requested_members.contains(member),
     };
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
     let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
@@ -122,7 +124,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     match earlier_id {
         Some(joiner_id) if replaced_ids.is_empty() || cx.metadata().feature_level() < ADMISSION_UPDATES => {
             members_and_suspended()
-                .filter(|member| with_predecessors(joiner_id).any(|former| former == *member))
+                .filter(|member| with_predecessors(joiner_id).any(|former_member| former_member == *member))
                 .collect()
         }
         Some(_) | None => replaced_ids,
@@ -134,18 +136,19 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
     let enrollment = cx.cluster_state.enrollment();
     let replaced_members = replaced_members(cx, joiner);
     // A node that applies again may name its own ID.
-    let named_id = if joiner.replaces == earlier_id { None } else { joiner.replaces };
-    if let Some(named_id) = named_id
-        && !cx.was_ever_member(named_id)
-        && Some(named_id) > enrollment.last
+    let requested_predecessor = if joiner.replaces == earlier_id { None } else { joiner.replaces };
+    if let Some(requested_predecessor) = requested_predecessor
+        && !cx.was_ever_member(requested_predecessor)
+        && Some(requested_predecessor) > enrollment.last
     {
-        return Err(JoinRefusal::NoSuchNode(named_id));
+        return Err(JoinRefusal::NoSuchNode(requested_predecessor));
     }
     if let Some((node, admission)) = enrollment.admission_of(joiner)
         && cx.metadata().feature_level() < ADMISSION_UPDATES
     {
         let is_new_predecessor = |member| cx.is_member(member) && !replaced_members.contains(&member);
-        if admission.joiner.address != joiner.address || named_id.is_some_and(is_new_predecessor) {
+        if admission.joiner.address != joiner.address || requested_predecessor.is_some_and(is_new_predecessor)
+        {
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
@@ -188,7 +191,7 @@ fn admit_joiner(
         return Err(JoinRefusal::StillAnswers(*active_member));
     }
     if let Some((node, _)) = earlier_admission {
-        return enroll(cx, Change::Amend(node, joiner));
+        return append_change(cx, Change::Amend(node, joiner));
     }
     let departed_ids = membership.removed().iter().chain(membership.suspended().keys()).copied();
     let known_ids = membership
@@ -203,7 +206,7 @@ fn admit_joiner(
         return Err(JoinRefusal::Full);
     }
     let node = unused_ids.find(|node| !cx.is_revoked_outsider(*node)).ok_or(JoinRefusal::Full)?;
-    enroll(cx, Change::Admit(node, joiner))
+    append_change(cx, Change::Admit(node, joiner))
 }
 
 /// Returns the open admissions that are neither complete nor cancelled.
@@ -220,7 +223,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
             if admission.certificate.is_none() { JoinStage::Certificate } else { JoinStage::Start }
         } else if replaces.is_empty() {
             continue;
-        } else if replaces.iter().any(|former| membership.is_member_or_suspended(*former)) {
+        } else if replaces.iter().any(|former_member| membership.is_member_or_suspended(*former_member)) {
             JoinStage::Retirement
         } else {
             JoinStage::Replicas
@@ -231,7 +234,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
 }
 
 /// Appends a change, unless the applied log has its effect already.
-fn enroll(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
+fn append_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
     let now = cx.cluster_time();
     if !cx.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
         return Ok(EnrollmentResponse::Done);
@@ -252,28 +255,32 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
     let logged_time = cx.cluster_state.time().elapsed();
     let membership = cx.membership().expect("only a leader plans a review");
     let enrollment = cx.cluster_state.enrollment();
-    let is_settled = |node: NodeId, former: NodeId| {
-        if membership.is_member_or_suspended(former) {
-            steady_members.contains(&former)
+    let is_replacement_settled = |node: NodeId, former_member: NodeId| {
+        if membership.is_member_or_suspended(former_member) {
+            steady_members.contains(&former_member)
         } else {
-            !has_replicas_for(cx, former, node)
+            !has_replicas_for(cx, former_member, node)
         }
     };
     let completed_node = enrollment.admissions.keys().find(|node| {
         membership.has_known(**node)
-            && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
+            && enrollment
+                .predecessors(**node)
+                .all(|former_member| is_replacement_settled(**node, former_member))
     });
     // The time is logged at the first expiry, and at least once in each interval.
     let next_tick_at =
         enrollment.expiries(logged_time).fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
-    let is_missing =
-        |former: NodeId| membership.is_member_or_suspended(former) && !steady_members.contains(&former);
+    let is_unresponsive_member = |former_member: NodeId| {
+        membership.is_member_or_suspended(former_member) && !steady_members.contains(&former_member)
+    };
     // The admission of a removed node still links its successor to its predecessors.
     let joining_nodes = enrollment.admissions.keys().filter(|node| !membership.removed().contains(node));
     let linked_nodes: BTreeSet<NodeId> =
         joining_nodes.flat_map(|node| enrollment.predecessors(*node).chain([*node])).collect();
     let expiring_admission = enrollment.admissions.iter().find(|(node, admission)| {
-        let is_awaited = linked_nodes.contains(node) && enrollment.predecessors(**node).any(is_missing);
+        let is_awaited =
+            linked_nodes.contains(node) && enrollment.predecessors(**node).any(is_unresponsive_member);
         is_awaited && admission.expires_soon(now) && cx.metadata().feature_level() >= ADMISSION_UPDATES
     });
     let change = if let Some(node) = completed_node {
@@ -286,7 +293,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
         return;
     };
     // None of these is ever refused.
-    let _ = enroll(cx, change);
+    let _ = append_change(cx, change);
 }
 
 /// Returns whether a node has a partition of which no other one is in sync.
@@ -297,9 +304,9 @@ pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
 }
 
 /// Returns whether a former member has a replica that its successor can still take over.
-pub(in crate::node) fn has_replicas_for(cx: &Context, former: NodeId, successor: NodeId) -> bool {
+pub(in crate::node) fn has_replicas_for(cx: &Context, former_member: NodeId, successor: NodeId) -> bool {
     let mut hosted_partitions =
-        cx.metadata().partitions_of(former).filter_map(|id| cx.metadata().partition(id));
+        cx.metadata().partitions_of(former_member).filter_map(|id| cx.metadata().partition(id));
     hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
 }
 
@@ -309,7 +316,7 @@ pub(in crate::node) fn superseded_learners(cx: &Context) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let joined_nodes = enrollment.admissions.keys().filter(|node| membership.contains(**node));
     let replaced_members = joined_nodes.flat_map(|node| enrollment.predecessors(*node));
-    replaced_members.filter(|former| membership.learners().contains(former)).collect()
+    replaced_members.filter(|former_member| membership.learners().contains(former_member)).collect()
 }
 
 /// Returns whether the log has a valid token or an open admission.
