@@ -87,8 +87,8 @@ impl History {
 
     /// Records the outcome of a call.
     pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
-        let Some(position) = self.index_by_ticket.get(&ticket) else { return };
-        let operation = &mut self.operations[*position];
+        let Some(index) = self.index_by_ticket.get(&ticket) else { return };
+        let operation = &mut self.operations[*index];
         operation.returned = Some(now_ns);
         operation.outcome = outcome;
     }
@@ -100,7 +100,7 @@ impl History {
 
     /// Returns the call with this ticket.
     pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
-        self.index_by_ticket.get(&ticket).map(|position| &self.operations[*position])
+        self.index_by_ticket.get(&ticket).map(|index| &self.operations[*index])
     }
 
     /// Counts the calls by outcome.
@@ -148,7 +148,7 @@ struct Line {
 
 impl Line {
     fn of<A: Application>(app: &A, operation: &Operation) -> Line {
-        let (answer, position, outcome) = match &operation.outcome {
+        let (answer, log_index, outcome) = match &operation.outcome {
             Outcome::Done { index, answer } => (Some(answer), Some(index.value()), "ok"),
             Outcome::Failed { .. } => (None, None, "fail"),
             Outcome::Unknown => (None, None, "unknown"),
@@ -167,7 +167,7 @@ impl Line {
             call: operation.called,
             r#return: operation.returned,
             outcome,
-            position,
+            position: log_index,
         }
     }
 }
@@ -180,10 +180,10 @@ struct OperationFields {
     result: serde_json::Value,
 }
 
-fn register_fields(call: RegisterCall) -> OperationFields {
+fn register_fields(register_call: RegisterCall) -> OperationFields {
     use serde_json::Value::Null;
-    let key = call.key;
-    match call.action {
+    let key = register_call.key;
+    match register_call.action {
         RegisterAction::Read { found } => {
             OperationFields { op: "read", key, value: Null, result: found.flatten().into() }
         }

@@ -246,7 +246,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn waits(&self, query: &Query) -> bool {
-        matches!(query, Query::Deposited(seen) | Query::NextAlarm(seen) if *seen == self.query(query.clone()))
+        matches!(query, Query::Deposited(seen_value) | Query::NextAlarm(seen_value) if *seen_value == self.query(query.clone()))
     }
 
     fn restored(&mut self, previous: &mut Self) {

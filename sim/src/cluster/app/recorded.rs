@@ -53,7 +53,7 @@ pub struct Recorded<M> {
     ended_sessions: RefCell<Vec<SessionEnd>>,
     /// All calls that have changed it, if the checkers compare databases with them.
     changes: Option<RefCell<Vec<(Context, Change)>>>,
-    /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
+    /// Number of wrong results for the [`divergence_probe`], once the fault `divergence` has begun.
     wrong_result_count: Cell<Option<u64>>,
     /// Whether it behaves like a state machine that leaves the methods for speed and size to their defaults.
     has_default_methods: bool,
@@ -61,14 +61,14 @@ pub struct Recorded<M> {
     has_tickets: bool,
     comparison_marks: Cell<ComparisonMarks>,
     condition: Cell<Condition>,
-    /// Command that is applied in addition to the [`probe`], instead of a wrong result.
+    /// Command that is applied in addition to the [`divergence_probe`], instead of a wrong result.
     silent_command: RefCell<Option<Bytes>>,
     /// Limits that are lowered for a part of the run only.
     limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
 /// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
-pub(crate) fn probe() -> Bytes {
+pub(crate) fn divergence_probe() -> Bytes {
     Command::Get { key: Bytes::from_static(b"divergence") }.encode()
 }
 
@@ -257,9 +257,9 @@ impl<M> Recorded<M> {
         self.ended_sessions.take()
     }
 
-    /// Begins to return wrong results for the [`probe`], or to apply a `silent` command with it.
-    pub(crate) fn diverge(&self, silent: Option<Bytes>) {
-        self.silent_command.replace(silent);
+    /// Begins to return wrong results for the [`divergence_probe`], or to apply a `silent_command` command with it.
+    pub(crate) fn diverge(&self, silent_command: Option<Bytes>) {
+        self.silent_command.replace(silent_command);
         self.wrong_result_count.set(Some(0));
     }
 
@@ -296,7 +296,7 @@ impl<M: StateMachine> Recorded<M> {
         if self.has_default_methods { call(&RequiredMethodsOnly(&self.machine)) } else { call(&self.machine) }
     }
 
-    /// Returns a wrong result for the [`probe`], or changes the state silently and returns the correct `answer`.
+    /// Returns a wrong result for the [`divergence_probe`], or changes the state silently and returns the correct `answer`.
     fn diverge_at_probe(
         &mut self,
         context: &Context,
@@ -304,10 +304,10 @@ impl<M: StateMachine> Recorded<M> {
         wrong_count: u64,
     ) -> Result<Bytes, ApplyError> {
         if let Some(stored) = self.machine.stored()
-            && let Some(silent) = self.silent_command.get_mut()
+            && let Some(silent_command) = self.silent_command.get_mut()
         {
             // The database gets its commands without the prefix that separates them from those of the key-value store.
-            let bare_command = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
+            let bare_command = silent_command.strip_prefix(&own_command(&[])[..]).unwrap_or(silent_command);
             let has_tampered = stored.tamper(context, bare_command);
             if has_tampered {
                 self.wrong_result_count.set(Some(wrong_count + 1));
@@ -316,8 +316,8 @@ impl<M: StateMachine> Recorded<M> {
         }
         self.wrong_result_count.set(Some(wrong_count + 1));
         match self.silent_command.get_mut() {
-            Some(silent) => {
-                self.machine.try_apply(context, silent)?;
+            Some(silent_command) => {
+                self.machine.try_apply(context, silent_command)?;
                 Ok(answer)
             }
             None => Ok(Bytes::from_static(b"wrong")),
@@ -364,14 +364,16 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         // A command can reach the disk although its commit fails.
         self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare_command)));
         let answer = self.machine.try_apply(context, bare_command)?;
-        if let Some(executed) = &self.executed {
+        if let Some(applied_commands) = &self.executed {
             let index = context.index;
             let version = context.version;
             let command = Bytes::copy_from_slice(command);
-            executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
+            applied_commands.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
         match self.wrong_result_count.get() {
-            Some(wrong_count) if command == probe() => self.diverge_at_probe(context, answer, wrong_count),
+            Some(wrong_count) if command == divergence_probe() => {
+                self.diverge_at_probe(context, answer, wrong_count)
+            }
             Some(_) | None => Ok(answer),
         }
     }

@@ -16,9 +16,9 @@ const FIRST_ID: u64 = 3000;
 /// The faults of the random bursts have IDs below this one.
 const BURST_IDS_END: u64 = 1000;
 /// Capacity of the disk of a database, in bytes.
-const CAPACITY: u64 = 32 * 1024 * 1024;
+const CAPACITY_BYTES: u64 = 32 * 1024 * 1024;
 /// Capacity of a disk that clients fill, in bytes.
-const SMALL_CAPACITY: u64 = 4 * 1024 * 1024;
+const SMALL_CAPACITY_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Decides whether the built-in ledger is on disk, and with which limits.
 pub fn add_database(
@@ -40,7 +40,7 @@ pub fn add_database(
     shape.on_disk = Some(OnDisk {
         journal_bytes,
         transfer_rate: *pick(rng, &[20_000, 1 << 30]),
-        capacity: CAPACITY,
+        capacity: CAPACITY_BYTES,
         fills: false,
         hides_growth: false,
         burst_at: 0,
@@ -57,8 +57,10 @@ pub fn add_database(
         .iter()
         .map(|window| window.fault.kind())
         .any(|kind| kind.is_operation() && kind != FaultKind::SlowMachine);
-    let is_plain = matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb) && !has_operation;
-    let can_replace_databases = world == WorldKind::Pure && is_plain && shape.initial_members() >= 3;
+    let has_only_random_faults =
+        matches!(kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb) && !has_operation;
+    let can_replace_databases =
+        world == WorldKind::Pure && has_only_random_faults && shape.initial_members() >= 3;
     if !can_replace_databases || rng.chance(1, 3) {
         return;
     }
@@ -81,8 +83,8 @@ pub fn add_scarcity(
     faults: &mut Vec<Window>,
 ) {
     let Some(mut settings) = shape.on_disk else { return };
-    let is_plain = matches!(kind, Kind::Short | Kind::Long | Kind::Redb);
-    if is_plain {
+    let may_limit_readers = matches!(kind, Kind::Short | Kind::Long | Kind::Redb);
+    if may_limit_readers {
         shape.set_knob(Knob::ReaderBytes, *pick(rng, &[300, 3000]));
     }
     let can_fill = kind == Kind::Short && world == WorldKind::Pure && shape.program != Program::MapUpgrade;
@@ -92,7 +94,7 @@ pub fn add_scarcity(
         settings.transfer_rate = 1 << 30;
     }
     if settings.fills {
-        settings.capacity = SMALL_CAPACITY;
+        settings.capacity = SMALL_CAPACITY_BYTES;
         settings.hides_growth = rng.chance(1, 2);
         shape.snapshot_part_bytes = 16 * 1024;
     }
@@ -105,7 +107,7 @@ pub fn add_scarcity(
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
         faults.iter().find(|window| is_data_loss(window))
     {
-        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).fetch_at(node, begins);
+        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).provoke_fetch_at(node, begins);
     }
 }
 
@@ -119,19 +121,19 @@ impl Plan<'_> {
         let node = self.random_node();
         let at_ms = 4500;
         if self.shape.nodes >= 3 && at_ms < self.shape.faults_until {
-            self.fetch_at(node, at_ms);
+            self.provoke_fetch_at(node, at_ms);
             self.add(at_ms, self.shape.faults_until, Fault::Isolation { node });
         }
     }
 
     /// Cuts a node off until shortly before a time, so that it probably fetches its state then.
-    fn fetch_at(&mut self, node: u64, at_ms: u64) {
+    fn provoke_fetch_at(&mut self, node: u64, at_ms: u64) {
         self.force_state_transfers(at_ms - 1500);
         if self.shape.on_disk.is_some_and(|settings| !settings.fills) {
             self.shape.snapshot_part_bytes = 100;
         }
-        let returns_at = at_ms - self.rng.between(50, 500);
-        self.add(returns_at - 2500, returns_at, Fault::Isolation { node });
+        let reconnects_at = at_ms - self.rng.between(50, 500);
+        self.add(reconnects_at - 2500, reconnects_at, Fault::Isolation { node });
     }
 
     /// Ensures that a node which misses a burst of commands has to fetch them.
@@ -146,9 +148,9 @@ impl Plan<'_> {
     pub(super) fn lose_leader_during_fetch(&mut self, begins: u64) {
         let leader = 1;
         let fetching_node = self.shape.nodes / 2 + 1;
-        let cut_at = begins + 1500;
-        let returns_at = begins + 4000;
-        let lost_at = begins + 5500;
+        let followers_cut_at = begins + 1500;
+        let reconnects_at = begins + 4000;
+        let leader_lost_at = begins + 5500;
         self.remove_node_losses();
         self.force_state_transfers(begins);
         self.shape.extend_faults(2500);
@@ -157,20 +159,20 @@ impl Plan<'_> {
         for at_ms in [begins - 1500, begins - 500] {
             self.add(at_ms, at_ms + 900, Fault::HandOver { node: leader });
         }
-        self.add(begins + 500, returns_at, Fault::Isolation { node: fetching_node });
+        self.add(begins + 500, reconnects_at, Fault::Isolation { node: fetching_node });
         for step in 0..3 {
             let targeted_fault =
                 Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };
-            self.add(returns_at, lost_at, targeted_fault);
+            self.add(reconnects_at, leader_lost_at, targeted_fault);
         }
         for node in fetching_node + 1..=self.shape.nodes {
-            self.add(cut_at, lost_at, Fault::OneWay { from: leader, to: node });
-            self.add(cut_at + 100, lost_at, Fault::Isolation { node });
+            self.add(followers_cut_at, leader_lost_at, Fault::OneWay { from: leader, to: node });
+            self.add(followers_cut_at + 100, leader_lost_at, Fault::Isolation { node });
         }
         for node in leader..fetching_node {
             // A kill may wait for a write.
-            self.add(lost_at, lost_at + 1000, Fault::Isolation { node });
-            self.add(lost_at, self.shape.quorum_until, Fault::Restart { node });
+            self.add(leader_lost_at, leader_lost_at + 1000, Fault::Isolation { node });
+            self.add(leader_lost_at, self.shape.quorum_until, Fault::Restart { node });
         }
     }
 }

@@ -65,11 +65,11 @@ impl Plan<'_> {
     /// Slows the state machines of all nodes down, or those of some.
     fn add_slow_machines(&mut self) {
         let (begins, ends) = self.random_period(5000);
-        let is_everywhere = self.rng.chance(1, 2);
+        let affects_all_nodes = self.rng.chance(1, 2);
         let command_ms = *pick(self.rng, &[2, 30, 200, 700]);
         let query_ms = *pick(self.rng, &[1, 100, 3500]);
         for node in 1..=self.shape.nodes {
-            if is_everywhere || self.rng.chance(1, 2) {
+            if affects_all_nodes || self.rng.chance(1, 2) {
                 self.add(begins, ends, Fault::SlowMachine { node, command: command_ms, query: query_ms });
             }
         }

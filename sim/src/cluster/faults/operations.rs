@@ -59,8 +59,10 @@ pub fn add_operation(
     let data_losses = [FaultKind::Recovery, FaultKind::Restore];
     let kinds: Vec<FaultKind> =
         FaultKind::ALL.iter().copied().chain(data_losses).filter(is_possible).collect();
-    let position = variant * to_u64(kinds.len()) / VARIANT_COUNT;
-    let Some(kind) = usize::try_from(position).ok().and_then(|position| kinds.get(position)) else { return };
+    let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
+    let Some(kind) = usize::try_from(kind_index).ok().and_then(|kind_index| kinds.get(kind_index)) else {
+        return;
+    };
     let mut plan = Plan::new(rng, shape, faults);
     match kind {
         FaultKind::Recovery => plan.add_recovery(),
@@ -120,11 +122,11 @@ impl<'a> Plan<'a> {
 
     /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
     pub(super) fn remove_node_losses(&mut self) {
-        let healed_at = self.shape.faults_until;
+        let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
             let loses_node = kind.damages() || kind.takes_a_voter();
-            let begins_after_healing = window.begins >= healed_at && !kind.is_procedure();
+            let begins_after_healing = window.begins >= faults_end_ms && !kind.is_procedure();
             !loses_node && !begins_after_healing
         });
     }

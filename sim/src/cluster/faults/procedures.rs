@@ -68,8 +68,8 @@ pub fn add_maintenance(
     faults: &mut Vec<Window>,
 ) {
     let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
-    let position = variant * to_u64(kinds.len()) / VARIANT_COUNT;
-    let kind = kinds[to_usize(position)];
+    let kind_index = variant * to_u64(kinds.len()) / VARIANT_COUNT;
+    let kind = kinds[to_usize(kind_index)];
     Plan::new(rng, shape, faults).add_maintenance(kind);
 }
 
@@ -114,7 +114,8 @@ impl Plan<'_> {
                 let silence_ms = if node.is_multiple_of(2) { LONG_SILENCE_MS } else { SHORT_SILENCE_MS };
                 self.shape.set_knob(Knob::ReplacementMillis, silence_ms);
                 let replaced_count = self.rng.between(1, 3);
-                let nodes = (0..replaced_count).map(|step| (node + step) % self.shape.nodes + 1).collect();
+                let nodes =
+                    (0..replaced_count).map(|offset| (node + offset) % self.shape.nodes + 1).collect();
                 self.add_procedure(Fault::VolumeReplacement { nodes });
             }
             FaultKind::ScaleDown => self.add_procedure(Fault::ScaleDown { node }),
@@ -128,9 +129,13 @@ impl Plan<'_> {
 
     /// Adds a procedure. Half of them start during the other faults.
     fn add_procedure(&mut self, fault: Fault) {
-        let healed_at = self.shape.faults_until;
-        let is_early = self.rng.chance(1, 2) && self.shape.trial.is_none();
-        let begins = if is_early { self.rng.between(healed_at / 2, healed_at) } else { healed_at };
+        let faults_end_ms = self.shape.faults_until;
+        let starts_during_faults = self.rng.chance(1, 2) && self.shape.trial.is_none();
+        let begins = if starts_during_faults {
+            self.rng.between(faults_end_ms / 2, faults_end_ms)
+        } else {
+            faults_end_ms
+        };
         if self.rng.chance(2, 3) {
             self.ensure_partitions();
         }
@@ -155,8 +160,8 @@ impl Plan<'_> {
         let unwritten_bytes = 1_000_000;
         shape.record_limits =
             Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
-        let healed_at = shape.faults_until;
-        self.add(healed_at / 2, healed_at - 1, Fault::Decay);
+        let faults_end_ms = shape.faults_until;
+        self.add(faults_end_ms / 2, faults_end_ms - 1, Fault::Decay);
         self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
 

@@ -31,12 +31,12 @@ const IDLE_MILLIS: u64 = 17_000;
 
 /// Completes the plan of a run of this kind, after all its other faults.
 pub fn add_trial(kind: Kind, root: Seed, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
-    let needs_calm = faults.iter().any(|window| {
+    let forbids_targeted_faults = faults.iter().any(|window| {
         use FaultKind::{Ailment, Divergence, WrongFounder};
         matches!(window.fault.kind(), Ailment | Divergence | WrongFounder)
     });
     let has_targeted_faults =
-        !matches!(kind, Kind::Graceful | Kind::Operation) && !shape.is_large() && !needs_calm;
+        !matches!(kind, Kind::Graceful | Kind::Operation) && !shape.is_large() && !forbids_targeted_faults;
     if has_targeted_faults && world == WorldKind::Pure {
         add_targeted_faults(&mut root.stream("strikes", 0), shape, faults);
     }
@@ -119,14 +119,14 @@ fn add_graceful(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
 /// Keeps all commands away while a long session is open, and then restarts all nodes.
 fn add_idleness(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
-    let from = plan.shape.faults_until;
+    let idle_from = plan.shape.faults_until;
     plan.shape.extend_faults(IDLE_MILLIS + 1000);
-    plan.shape.rest = Some(Rest { traffic: Traffic::Log, from, until: plan.shape.faults_until });
+    plan.shape.rest = Some(Rest { traffic: Traffic::Log, from: idle_from, until: plan.shape.faults_until });
     plan.shape.has_long_session = true;
     plan.shape.knobs.remove(&Knob::Sessions);
     for node in 1..=plan.shape.nodes {
         let downtime_ms = plan.rng.between(50, 900);
-        plan.add(from + IDLE_MILLIS, from + IDLE_MILLIS + downtime_ms, Fault::Restart { node });
+        plan.add(idle_from + IDLE_MILLIS, idle_from + IDLE_MILLIS + downtime_ms, Fault::Restart { node });
     }
 }
 
@@ -166,7 +166,7 @@ impl Plan<'_> {
                 self.ensure_large_records();
                 Fault::DiskFills { node }
             }
-            _ => self.slow_machine(node, begins),
+            _ => self.prepare_slow_machine(node, begins),
         };
         self.add(begins, self.shape.quorum_until, fault);
         self.transfer_leadership_to(node, begins);
@@ -174,15 +174,15 @@ impl Plan<'_> {
 
     /// Often makes a node the leader just before its fault begins, and again just before the quorum is checked.
     fn transfer_leadership_to(&mut self, node: u64, begins: u64) {
-        for at in [begins - 1000, self.shape.faults_until - 1000] {
+        for transfer_at in [begins - 1000, self.shape.faults_until - 1000] {
             if self.rng.chance(2, 3) {
-                self.add(at, at + 900, Fault::HandOver { node });
+                self.add(transfer_at, transfer_at + 900, Fault::HandOver { node });
             }
         }
     }
 
     /// Slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
-    fn slow_machine(&mut self, node: u64, begins: u64) -> Fault {
+    fn prepare_slow_machine(&mut self, node: u64, begins: u64) -> Fault {
         self.shape.offloads = true;
         if self.rng.chance(2, 3) {
             self.shape.snapshot_entries = 100_000;

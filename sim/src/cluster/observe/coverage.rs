@@ -248,7 +248,7 @@ pub struct Coverage {
     last_indexes: SortedMap<u64, LogIndex>,
     /// Membership as each node knows it.
     #[serde(skip)]
-    members: SortedMap<u64, Membership>,
+    memberships: SortedMap<u64, Membership>,
 }
 
 /// Counts a mark as reached.
@@ -276,7 +276,7 @@ impl Coverage {
     pub fn started(&mut self, node: u64) {
         self.leaders.remove(&node);
         self.last_indexes.remove(&node);
-        self.members.remove(&node);
+        self.memberships.remove(&node);
     }
 
     /// Returns the number of times that the mark was reached.
@@ -297,7 +297,7 @@ impl Coverage {
         match output {
             Output::Write(batch) => self.observe_batch(node, batch),
             Output::Send { message: Message::Raft(message), .. } => match &message.body {
-                Body::VoteResponse(verdict) if !verdict.granted => reachable!(self, VoteRefused),
+                Body::VoteResponse(response) if !response.granted => reachable!(self, VoteRefused),
                 Body::AppendRejected { .. } => reachable!(self, AppendRejected),
                 _ => {}
             },
@@ -316,11 +316,14 @@ impl Coverage {
             Output::Event(Event::Resigning { .. }) => self.hit(Mark::Resigned),
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
             // The messages about a state on disk are at index 0, and have their kind as the length.
-            Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {
-                let is_about_database = parcel.at.index.value() == 0;
+            Output::Send {
+                message: Message::Transfer(SnapshotMessage::Part { parcel: snapshot_info, .. }),
+                ..
+            } => {
+                let is_about_database = snapshot_info.at.index.value() == 0;
                 if !is_about_database {
                     reachable!(self, SnapshotSent);
-                } else if parcel.length == SNAPSHOT_REQUEST_KIND {
+                } else if snapshot_info.length == SNAPSHOT_REQUEST_KIND {
                     reachable!(self, SnapshotAsked);
                 }
             }
@@ -420,15 +423,15 @@ impl Coverage {
         }
     }
 
-    fn observe_members(&mut self, node: u64, members: &Membership) {
-        let previous_members = self.members.insert(node, members.clone()).unwrap_or_default();
-        if members.is_joint() {
+    fn observe_membership(&mut self, node: u64, membership: &Membership) {
+        let previous_membership = self.memberships.insert(node, membership.clone()).unwrap_or_default();
+        if membership.is_joint() {
             reachable!(self, Joint);
         }
-        if members.suspended().keys().any(|node| !previous_members.suspended().contains_key(node)) {
+        if membership.suspended().keys().any(|node| !previous_membership.suspended().contains_key(node)) {
             reachable!(self, Suspended);
         }
-        if previous_members.learners().iter().any(|node| members.voters().contains(node)) {
+        if previous_membership.learners().iter().any(|node| membership.voters().contains(node)) {
             reachable!(self, Promoted);
         }
     }
@@ -436,8 +439,8 @@ impl Coverage {
     /// Sets the marks that the metadata of a node shows. Call it after each change of the metadata.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few reasons mark a place")]
     pub fn observe_metadata(&mut self, metadata: &Metadata) {
-        for (_, record) in metadata.nodes() {
-            match (record.state, record.reason) {
+        for (_, node_record) in metadata.nodes() {
+            match (node_record.state, node_record.reason) {
                 (NodeState::Fenced, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeFenced),
                 (NodeState::Fenced, FenceReason::Restarted) => reachable!(self, NodeRestarted),
                 (NodeState::Active, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeBack),
@@ -477,8 +480,8 @@ impl Coverage {
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
             Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),
             Event::Halted { reason: Halt::Outdated(_) } => reachable!(self, Outdated),
-            Event::Membership(members) => self.observe_members(node, members),
-            Event::Standing(standing) if standing.role == Role::Leader => {
+            Event::Membership(membership) => self.observe_membership(node, membership),
+            Event::Standing(soft_state) if soft_state.role == Role::Leader => {
                 self.leaders.insert(node);
                 reachable!(self, ElectionWon);
             }

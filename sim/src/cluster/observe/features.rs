@@ -71,7 +71,7 @@ impl Feature {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct FeaturePairs(BTreeSet<(Feature, Feature)>);
 
-fn ordered_pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature)> {
+fn ascending_pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature)> {
     features.iter().flat_map(|first| {
         features.iter().filter(move |second| first < *second).map(|second| (*first, *second))
     })
@@ -87,7 +87,7 @@ impl FeaturePairs {
         };
         let present_features: Vec<Feature> =
             Feature::MARKS.into_iter().filter(is_present).map(|(feature, _)| feature).collect();
-        self.0.extend(ordered_pairs(&present_features));
+        self.0.extend(ascending_pairs(&present_features));
     }
 
     /// Adds the pairs of other runs.
@@ -97,7 +97,7 @@ impl FeaturePairs {
 
     /// Returns the pairs that have never met.
     pub fn missing(&self) -> Vec<(Feature, Feature)> {
-        ordered_pairs(&Feature::MARKS.map(|(feature, _)| feature))
+        ascending_pairs(&Feature::MARKS.map(|(feature, _)| feature))
             .filter(|pair| !self.0.contains(pair))
             .collect()
     }

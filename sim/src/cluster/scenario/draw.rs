@@ -124,12 +124,12 @@ impl Shape {
 
     /// Lowers a random subset of the limits, in three of four runs.
     pub fn lower_limits(&mut self, rng: &mut Stream) {
-        let lowered_tenths = *pick(rng, &[0, 3, 6, 8]);
+        let chance_in_tenths = *pick(rng, &[0, 3, 6, 8]);
         if self.is_large() {
             return;
         }
         for (knob, min, max) in KNOBS {
-            let is_lowered = rng.chance(lowered_tenths, 10);
+            let is_lowered = rng.chance(chance_in_tenths, 10);
             let value = rng.between(min, max + 1);
             // Below feature level 4, a full session table ends sessions that are in use.
             let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
@@ -137,10 +137,10 @@ impl Shape {
                 self.set_knob(knob, value);
             }
         }
-        if rng.chance(lowered_tenths, 10) {
+        if rng.chance(chance_in_tenths, 10) {
             self.snapshot_bytes = *pick(rng, &[20_000, 100_000]);
         }
-        if rng.chance(lowered_tenths, 10) {
+        if rng.chance(chance_in_tenths, 10) {
             let batch_bytes_max = self.record_bytes_max * 4;
             self.record_limits = Some(RecordLimits {
                 tail_bytes: *pick(rng, &[0, 2000, 50_000]),
@@ -149,11 +149,11 @@ impl Shape {
                 waiting: *pick(rng, &[24, 8192]),
             });
         }
-        if rng.chance(lowered_tenths, 20) {
+        if rng.chance(chance_in_tenths, 20) {
             self.retained_bytes = 2000;
         }
         for (knob, min, max) in RECORD_KNOBS {
-            if self.has_partitions() && rng.chance(lowered_tenths, 10) {
+            if self.has_partitions() && rng.chance(chance_in_tenths, 10) {
                 self.set_knob(knob, rng.between(min, max + 1));
             }
         }

@@ -27,7 +27,7 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 pub const SCENARIO_FORMAT: u64 = 1;
 
 /// Longest time in a scenario, in milliseconds. It is also the largest ID of a fault.
-const TIME_MAX: u64 = shape::NEVER;
+const TIME_MAX_MS: u64 = shape::NEVER;
 
 /// The complete definition of a run: a seed, a world, a shape and a fault plan.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -110,45 +110,45 @@ impl Scenario {
         nodes: Option<u64>,
         excluded_kinds: &BTreeSet<FaultKind>,
     ) -> Scenario {
-        let root = Seed::new(seed).child("scenario", 0);
-        let scale = Scale::draw(kind, &mut root.stream("scale", 0));
-        let mut shape = Shape::draw(&mut root.stream("shape", 0), scale, nodes);
+        let root_seed = Seed::new(seed).child("scenario", 0);
+        let scale = Scale::draw(kind, &mut root_seed.stream("scale", 0));
+        let mut shape = Shape::draw(&mut root_seed.stream("shape", 0), scale, nodes);
         shape.adapt_to(kind, variant, scale);
         // The pure world has connections, but no names that must be looked up.
         if world == WorldKind::Turmoil {
-            shape.sample_names_and_certificates(&mut root.stream("hosts", 0));
+            shape.sample_names_and_certificates(&mut root_seed.stream("hosts", 0));
         }
         if kind == Kind::Large {
-            shape.enlarge(variant, &mut root.stream("size", 0));
+            shape.enlarge(variant, &mut root_seed.stream("size", 0));
         } else if shape.is_large() {
             shape.configure_large_cluster(shape.nodes);
         } else if kind == Kind::Everything {
-            shape.enable_everything(&mut root.stream("everything", 0));
+            shape.enable_everything(&mut root_seed.stream("everything", 0));
         }
-        shape.draw_conditions(&mut root.stream("conditions", 0));
+        shape.draw_conditions(&mut root_seed.stream("conditions", 0));
         if scale == Scale::Ordinary {
-            shape.use_defaults(&mut root.stream("defaults", 0));
+            shape.use_defaults(&mut root_seed.stream("defaults", 0));
         } else {
-            shape.lower_limits(&mut root.stream("limits", 0));
+            shape.lower_limits(&mut root_seed.stream("limits", 0));
         }
-        let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, excluded_kinds);
-        let rng = &mut root.stream("operation", 0);
+        let mut faults = faults::plan(root_seed.stream("fault plan", 0), world, &shape, excluded_kinds);
+        let rng = &mut root_seed.stream("operation", 0);
         match kind {
             Kind::Operation => faults::add_operation(variant, rng, world, &mut shape, &mut faults),
             Kind::Maintenance => faults::add_maintenance(variant, rng, world, &mut shape, &mut faults),
             Kind::Everything => faults::add_everything(rng, world, &mut shape, &mut faults),
             Kind::Short | Kind::Lasting | Kind::Graceful | Kind::Long | Kind::Redb | Kind::Large => {}
         }
-        shape.sample_features(&mut root.stream("features", 0), kind, world);
-        faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
-        faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
-        faults::add_scarcity(kind, &mut root.stream("scarcity", 0), world, &mut shape, &mut faults);
-        faults::add_trial(kind, root, world, &mut shape, &mut faults);
+        shape.sample_features(&mut root_seed.stream("features", 0), kind, world);
+        faults::add_machine(kind, &mut root_seed.stream("state machine", 0), world, &mut shape, &mut faults);
+        faults::add_database(kind, &mut root_seed.stream("database", 0), world, &mut shape, &mut faults);
+        faults::add_scarcity(kind, &mut root_seed.stream("scarcity", 0), world, &mut shape, &mut faults);
+        faults::add_trial(kind, root_seed, world, &mut shape, &mut faults);
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
             // The client of a faulty node need not be served.
             Some(Trial::Lasting) => false,
-            None => !shape.is_large() && root.stream("embedder", 0).chance(1, 8),
+            None => !shape.is_large() && root_seed.stream("embedder", 0).chance(1, 8),
         };
         if shape.lease_reads {
             limit_clock_faults(&mut faults);
@@ -165,10 +165,10 @@ impl Scenario {
         let (seed_bytes, rest) = tape.split_at(tape.len().min(2));
         let (shape_bytes, fault_bytes) = rest.split_at(rest.len().min(16));
         let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
-        let root = Seed::new(seed).child("scenario", 0);
-        let mut shape = Shape::draw_for_fuzzer(&mut root.stream("shape", 0).behind(shape_bytes));
-        shape.lower_limits(&mut root.stream("limits", 0));
-        let faults = faults::of_tape(root.stream("fault plan", 0).behind(fault_bytes), &shape);
+        let root_seed = Seed::new(seed).child("scenario", 0);
+        let mut shape = Shape::draw_for_fuzzer(&mut root_seed.stream("shape", 0).behind(shape_bytes));
+        shape.lower_limits(&mut root_seed.stream("limits", 0));
+        let faults = faults::of_tape(root_seed.stream("fault plan", 0).behind(fault_bytes), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 
@@ -256,11 +256,12 @@ impl Scenario {
             shape.distance,
             shape.ends,
         ];
-        if times.into_iter().any(|time| time > TIME_MAX) {
-            return invalid(format!("a time in the shape is longer than {TIME_MAX} ms"));
+        if times.into_iter().any(|time| time > TIME_MAX_MS) {
+            return invalid(format!("a time in the shape is longer than {TIME_MAX_MS} ms"));
         }
         let delays = [shape.message_micros, shape.write_micros];
-        if delays.into_iter().any(|(_, max)| max > TIME_MAX * 1000) || shape.clients.max(shape.pace) > 1000 {
+        if delays.into_iter().any(|(_, max)| max > TIME_MAX_MS * 1000) || shape.clients.max(shape.pace) > 1000
+        {
             return invalid(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
@@ -297,7 +298,7 @@ impl Scenario {
             if !kind.fits(self.world, shape) {
                 return invalid(format!("fault {}: this world or store has no {kind}", window.id));
             }
-            if window.ends > TIME_MAX || window.id > TIME_MAX || !window.fault.has_sound_sizes() {
+            if window.ends > TIME_MAX_MS || window.id > TIME_MAX_MS || !window.fault.has_sound_sizes() {
                 return invalid(format!("fault {} has a number that is out of its range", window.id));
             }
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {

@@ -292,9 +292,9 @@ pub const GOSSIP_PORT: u16 = 7946;
 /// Time by which the faults of a short run have ended, in milliseconds.
 const SHORT_RUN_FAULTS_END_MS: u64 = 20_000;
 /// Time after which the nodes are upgraded, in milliseconds. In short runs it is half as long.
-const UPGRADE_AT: u64 = 5000;
+const UPGRADE_AT_MS: u64 = 5000;
 /// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
-const UPGRADE_INTERVAL: u64 = 1300;
+const UPGRADE_INTERVAL_MS: u64 = 1300;
 /// Time for which a node returns to the earlier version, in milliseconds.
 const ROLLBACK_MILLIS: u64 = 3000;
 /// The node that returns to the earlier version.
@@ -376,7 +376,7 @@ impl Shape {
         shape.gossip_period = *pick(rng, &[0, 0, 200, 1000, 1000]);
         shape.beat_interval = *pick(rng, &[0, 100, 300]);
         shape.relieve_after = *pick(rng, &[0, 3000]);
-        shape.upgrade_at = *pick(rng, &[0, 0, UPGRADE_AT]);
+        shape.upgrade_at = *pick(rng, &[0, 0, UPGRADE_AT_MS]);
         shape.choose_workloads(rng, scale);
         if shape.has_partitions() && shape.has_upgrade() {
             shape.downgrade_at = *pick(rng, &[0, 25_000]);
@@ -386,7 +386,7 @@ impl Shape {
 
     /// Generates the shape of a run for a fuzzer: few nodes, few seconds, and no phases after the faults.
     pub(super) fn draw_for_fuzzer(rng: &mut Stream) -> Shape {
-        let until = *pick(rng, &[1000, 1000, 1500, 1500, 2000, 3000]);
+        let duration_ms = *pick(rng, &[1000, 1000, 1500, 1500, 2000, 3000]);
         let nodes = *pick(rng, &[3, 3, 3, 3, 2, 1, 4]);
         Shape {
             nodes,
@@ -407,10 +407,10 @@ impl Shape {
             think: (20, 200),
             election_min: 100,
             election_max: 200,
-            faults_until: until,
-            quorum_until: until,
-            work_until: until,
-            ends: until,
+            faults_until: duration_ms,
+            quorum_until: duration_ms,
+            work_until: duration_ms,
+            ends: duration_ms,
             ..Shape::light(0)
         }
     }
@@ -561,7 +561,7 @@ impl Shape {
 
     /// Returns a calm shape: five nodes, heartbeats every 50 ms, and two writes per second.
     pub fn light(seconds: u64) -> Shape {
-        let until = seconds * 1000;
+        let duration_ms = seconds * 1000;
         Shape {
             nodes: 5,
             program: Program::Map,
@@ -586,10 +586,10 @@ impl Shape {
             slow_write: 10,
             store: Store::Batches,
             racks: defaults::racks(),
-            faults_until: until,
-            quorum_until: until,
-            work_until: until,
-            ends: until + 20_000,
+            faults_until: duration_ms,
+            quorum_until: duration_ms,
+            work_until: duration_ms,
+            ends: duration_ms + 20_000,
             ..Shape::default()
         }
     }
@@ -711,8 +711,8 @@ impl Shape {
     }
 
     fn upgraded_at(&self, node: u64) -> u64 {
-        let is_short_run = self.upgrade_at < UPGRADE_AT;
-        let interval = if is_short_run { UPGRADE_INTERVAL / 2 } else { UPGRADE_INTERVAL };
+        let is_short_run = self.upgrade_at < UPGRADE_AT_MS;
+        let interval = if is_short_run { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
         self.upgrade_at + interval * node
     }
 
@@ -725,7 +725,7 @@ impl Shape {
     }
 
     /// Returns the partition settings of a node with this feature level, if nodes have partitions.
-    pub fn partitioning(&self, node: u64, features: u16) -> Option<Partitioning> {
+    pub fn partitioning(&self, node: u64, feature_level: u16) -> Option<Partitioning> {
         let beat_interval = Duration::from_millis(self.beat_interval);
         let settings = Settings {
             beat_interval,
@@ -749,7 +749,7 @@ impl Shape {
             replicas.replica.lag_max = Duration::from_millis(self.timeout() / 3);
         }
         let rack = (self.racks > 0).then(|| format!("rack{}", node % self.racks));
-        let mut partitioning = Partitioning { rack, features, ..Partitioning::default() };
+        let mut partitioning = Partitioning { rack, features: feature_level, ..Partitioning::default() };
         if !self.has_defaults {
             partitioning.settings = settings;
             partitioning.replicas = replicas;

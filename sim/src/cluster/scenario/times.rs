@@ -18,9 +18,9 @@ use super::conditions::Trial;
 use super::shape::{SLOW_LOOKUP_MS, Shape};
 
 /// Timeout of a `RaftNode`'s client.
-const PRODUCTION_TIMEOUT: u64 = 10_000;
+const PRODUCTION_TIMEOUT_MS: u64 = 10_000;
 /// Timeout of a program outside a trial. It is short, so that many calls end with an unknown outcome.
-const SHORT_TIMEOUT: u64 = 1500;
+const SHORT_TIMEOUT_MS: u64 = 1500;
 
 impl Shape {
     /// Moves the end of the faults, and with it the later phases.
@@ -71,7 +71,7 @@ impl Shape {
 
     /// Returns the timeout of a program's calls.
     pub(crate) fn timeout(&self) -> u64 {
-        if self.trial.is_some() { PRODUCTION_TIMEOUT } else { SHORT_TIMEOUT }
+        if self.trial.is_some() { PRODUCTION_TIMEOUT_MS } else { SHORT_TIMEOUT_MS }
     }
 
     /// Returns the timeout of the application's clients after the faults.
@@ -81,7 +81,7 @@ impl Shape {
     pub(crate) fn timeout_after_faults(&self) -> u64 {
         let concurrent_commands = self.clients + 3 * self.coordinators + 2 * self.group_members;
         let may_queue = self.proposals_max < concurrent_commands;
-        if self.trial.is_some() || may_queue { PRODUCTION_TIMEOUT } else { self.patience }
+        if self.trial.is_some() || may_queue { PRODUCTION_TIMEOUT_MS } else { self.patience }
     }
 
     /// Returns the lifetime of the sessions of the application's clients. Without a trial, some expire while they wait for a leader.

@@ -117,24 +117,24 @@ impl Shard {
 ///
 /// [`ShardError`] if the shards are not exactly the parts of one sweep.
 pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardError> {
-    let mut by_number = SortedMap::new();
+    let mut shards_by_number = SortedMap::new();
     for shard in shards {
         let (number, _) = shard.order.shard;
-        let duplicate = by_number.insert(number, shard);
+        let duplicate = shards_by_number.insert(number, shard);
         if duplicate.is_some() {
             return Err(ShardError::Duplicate(number));
         }
     }
-    let (first_number, first_shard) = by_number.first_key_value().ok_or(ShardError::NoShards)?;
+    let (first_number, first_shard) = shards_by_number.first_key_value().ok_or(ShardError::NoShards)?;
     // The commit and the configuration, without the settings in which the shards of one sweep may differ.
-    let sweep_of = |shard: &Shard| {
+    let sweep_identity = |shard: &Shard| {
         let (_, shard_count) = shard.order.shard;
         let order = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
         (shard.commit.clone(), order)
     };
-    let (commit, order) = sweep_of(first_shard);
-    for (number, shard) in &by_number {
-        if sweep_of(shard) != (commit.clone(), order.clone()) {
+    let (commit, order) = sweep_identity(first_shard);
+    for (number, shard) in &shards_by_number {
+        if sweep_identity(shard) != (commit.clone(), order.clone()) {
             return Err(ShardError::DifferentSweeps(*first_number, *number));
         }
         if !shard.is_whole {
@@ -143,13 +143,13 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
     }
     let (_, shard_count) = order.shard;
     let missing_numbers: Vec<u64> =
-        (1..=shard_count).filter(|number| !by_number.contains_key(number)).collect();
+        (1..=shard_count).filter(|number| !shards_by_number.contains_key(number)).collect();
     if !missing_numbers.is_empty() {
         return Err(ShardError::Missing { missing: missing_numbers, of: shard_count });
     }
     let mut total = Summary::default();
     let mut total_time = Duration::ZERO;
-    for shard in by_number.into_values() {
+    for shard in shards_by_number.into_values() {
         total_time += shard.took;
         total.merge(shard.summary);
     }

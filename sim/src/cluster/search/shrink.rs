@@ -42,7 +42,7 @@ pub fn shrink_in_parallel(
             let threads = Vec::from_iter(
                 scenarios.iter().map(|candidate| scope.spawn(move || violation_of(run(candidate), rule))),
             );
-            threads.into_iter().map(|run| run.join().expect("a world contains its panics")).collect()
+            threads.into_iter().map(|thread| thread.join().expect("a world contains its panics")).collect()
         })
     };
     Some(Shrinker { runs_max, jobs, find_failures: &find_failures, on_progress }.shrink(scenario, violation))

@@ -212,23 +212,23 @@ impl Summary {
 }
 
 /// Runs a sweep. Calls `on_run` after every run, and stops if it returns `false`.
-pub fn sweep(order: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
-    let is_selection = !order.only.is_empty() || order.only_on_disk || order.nodes.is_some();
-    let summary = Mutex::new(Summary { is_selection, ignored: order.ignored.clone(), ..Summary::default() });
-    let seeds = order.from..order.from.saturating_add(order.seeds);
-    each_seed(seeds, order.shard, order.jobs, |seed| {
-        let scenario = Scenario::draw_sized(seed, order.world, order.nodes, &order.without);
-        if !order.selects(&scenario) {
+pub fn sweep(config: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
+    let is_selection = !config.only.is_empty() || config.only_on_disk || config.nodes.is_some();
+    let summary = Mutex::new(Summary { is_selection, ignored: config.ignored.clone(), ..Summary::default() });
+    let seeds = config.from..config.from.saturating_add(config.seeds);
+    each_seed(seeds, config.shard, config.jobs, |seed| {
+        let scenario = Scenario::draw_sized(seed, config.world, config.nodes, &config.without);
+        if !config.selects(&scenario) {
             // The sweep continues with the next seed.
             return true;
         }
-        let is_untraced = !order.has_hashes;
-        let options = Options { ignored: order.ignored.clone(), is_untraced, ..Options::default() };
+        let is_untraced = !config.has_hashes;
+        let options = Options { ignored: config.ignored.clone(), is_untraced, ..Options::default() };
         let report = run(&scenario, options);
         lock(&summary).add(&scenario, &report);
-        let is_last = order.stops_at_violation && report.violation.is_some();
+        let stops_here = config.stops_at_violation && report.violation.is_some();
         let should_continue = on_run(&scenario, &report);
-        should_continue && !is_last
+        should_continue && !stops_here
     });
     summary.into_inner().unwrap_or_default()
 }

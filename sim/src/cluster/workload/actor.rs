@@ -39,7 +39,13 @@ pub(crate) trait WorkloadEnvironment: Send + Sync {
     }
 
     /// Opens a client that knows this address, or all hosts.
-    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client;
+    fn client_of(
+        &self,
+        only_address: Option<PeerName>,
+        holder: Holder,
+        timeout: Duration,
+        seed: Seed,
+    ) -> Client;
 
     /// Performs the token exchange for a node whose keys follow from `seed`.
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>>;
@@ -92,7 +98,7 @@ pub(crate) enum WorkloadEvent {
     SuspensionEnds,
     /// An answer of `cluster_health`, whose call began at this time in nanoseconds.
     Health {
-        began: u64,
+        began_ns: u64,
         health: Box<ClusterHealth>,
     },
     Exempt(Exemption),
@@ -143,7 +149,7 @@ impl WorkloadEvent {
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
             WorkloadEvent::SuspensionBegins => checkers.on_suspension(true),
             WorkloadEvent::SuspensionEnds => checkers.on_suspension(false),
-            WorkloadEvent::Health { began, health } => checkers.on_health_report(began, *health),
+            WorkloadEvent::Health { began_ns, health } => checkers.on_health_report(began_ns, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::FaultTookEffect(id, kind) => {
                 if kind.is_procedure() {
@@ -165,7 +171,7 @@ impl WorkloadEvent {
 
 /// A point of a run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Moment {
+pub(crate) struct Progress {
     /// Simulated time in nanoseconds.
     pub(crate) now_ns: u64,
     /// Highest commit index of any node.
@@ -189,7 +195,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    moment: Moment,
+    progress: Progress,
     phase: Phase,
     events: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
@@ -246,7 +252,7 @@ impl WorldHandle {
     /// Sets what the programs see until the next call. The phase never goes back.
     pub(crate) fn publish(&self, now_ns: u64, checkers: &Checkers, phase: Phase) {
         let mut state = lock(&self.0.state);
-        state.moment = Moment {
+        state.progress = Progress {
             now_ns,
             commit_index: checkers.commit_index(),
             last_index: checkers.last_index(),
@@ -285,11 +291,11 @@ impl WorldHandle {
 
     async fn wait_for(&self, mut is_done: impl FnMut(&mut State) -> bool) {
         loop {
-            let changed = self.0.state_changed.notified();
+            let notification = self.0.state_changed.notified();
             if is_done(&mut lock(&self.0.state)) {
                 return;
             }
-            changed.await;
+            notification.await;
         }
     }
 }
@@ -379,7 +385,7 @@ impl Actor {
 
     /// Checks that the cluster has committed a feature level.
     pub(crate) fn has_feature_level(&self, level: u16) -> bool {
-        self.moment().feature_level >= level
+        self.progress().feature_level >= level
     }
 
     /// Opens a client that knows only one address.
@@ -397,13 +403,13 @@ impl Actor {
         self.environment.join(config, Seed::new(self.draw(Stream::draw)))
     }
 
-    pub(crate) fn moment(&self) -> Moment {
-        lock(&self.world.0.state).moment
+    pub(crate) fn progress(&self) -> Progress {
+        lock(&self.world.0.state).progress
     }
 
     /// Returns the simulated time in milliseconds.
     pub(crate) fn millis_elapsed(&self) -> u64 {
-        self.moment().now_ns / MILLISECOND
+        self.progress().now_ns / MILLISECOND
     }
 
     pub(crate) fn phase(&self) -> Phase {

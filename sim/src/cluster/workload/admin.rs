@@ -55,8 +55,9 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
         13 => unclean_election(metadata, rng),
         14 => change_settings(metadata, sampled_topic?, rng),
         15 => {
-            let from = metadata.feature_level();
-            (from < FEATURE_LEVEL).then_some(Command::SetFeatureLevel { from, to: FEATURE_LEVEL })
+            let current_level = metadata.feature_level();
+            (current_level < FEATURE_LEVEL)
+                .then_some(Command::SetFeatureLevel { from: current_level, to: FEATURE_LEVEL })
         }
         _ => None,
     }
@@ -87,8 +88,8 @@ fn change_weight(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
 /// Changes a random subset of the settings of a topic.
 fn change_settings(metadata: &Metadata, topic: TopicId, rng: &mut Stream) -> Option<Command> {
     let version = metadata.topic(topic)?.version;
-    let in_sync_count = rng.between(1, 3);
-    let min_in_sync = if rng.chance(3, 4) { u16::try_from(in_sync_count).ok() } else { None };
+    let new_min_in_sync = rng.between(1, 3);
+    let min_in_sync = if rng.chance(3, 4) { u16::try_from(new_min_in_sync).ok() } else { None };
     let retention = rng.chance(1, 2).then(|| random_retention(rng));
     let recovery =
         rng.chance(1, 6).then(|| *pick(rng, &[Recovery::Manual, Recovery::Balanced, Recovery::Unclean]));
@@ -149,14 +150,14 @@ fn random_retention(rng: &mut Stream) -> Retention {
 
 fn add_partition(metadata: &Metadata, id: TopicId) -> Option<Command> {
     let topic = metadata.topic(id)?;
-    let from = u32::try_from(topic.partitions.len()).ok()?;
-    if from >= PARTITIONS_MAX {
+    let partition_count = u32::try_from(topic.partitions.len()).ok()?;
+    if partition_count >= PARTITIONS_MAX {
         return None;
     }
     let name = &topic.spec.name;
     let replicas = topic.spec.replicas;
-    let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
-    Some(Command::AddPartitions { topic: id, from, assignments })
+    let assignments = planning::assign(metadata, name, (partition_count, 1), replicas).ok()?;
+    Some(Command::AddPartitions { topic: id, from: partition_count, assignments })
 }
 
 /// Starts or ends the draining of a node. Only one node drains at a time.

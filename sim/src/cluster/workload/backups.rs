@@ -73,7 +73,7 @@ pub(super) async fn take_backups(actor: Actor) {
     loop {
         actor.sleep_random_millis(300, 3000).await;
         actor.report(WorkloadEvent::BackupBegins);
-        let began_ns = actor.moment().now_ns;
+        let began_ns = actor.progress().now_ns;
         let mut file = BackupFile { actor: &actor, bytes: Vec::new() };
         let backup = async {
             match client.back_up(&mut file, OnGap::Continue).await {

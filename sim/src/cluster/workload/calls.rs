@@ -75,7 +75,7 @@ impl Actor {
     ) -> impl Future<Output = Result<T, E>> {
         let location = Location::caller();
         async move {
-            let began_ns = self.moment().now_ns;
+            let began_ns = self.progress().now_ns;
             let result = call.await;
             // A restricted program has all the grants that it needs, so only a suspension explains a denial.
             let access_signal = match &result {

@@ -10,7 +10,7 @@ use crate::cluster::checkers::{Claim, Rule, State, When};
 impl Actor {
     /// Returns the states that can explain a linearizable call which begins now.
     pub(super) fn linearization_window(&self) -> When {
-        When::Since(self.moment().commit_index)
+        When::Since(self.progress().commit_index)
     }
 
     /// Asks the model whether one of its states in `when` explains a result.

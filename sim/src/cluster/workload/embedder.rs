@@ -52,10 +52,10 @@ pub(crate) struct Embedder {
     /// Name of its lock and its key, which the next process on its host uses, too.
     name: String,
     host_history: Arc<Mutex<HostHistory>>,
-    guard: Option<LockGuard>,
+    lock_guard: Option<LockGuard>,
     watch: Option<Watch>,
     manager: Option<Arc<PartitionManager>>,
-    in_flight: JoinSet<()>,
+    writes_in_flight: JoinSet<()>,
 }
 
 /// Runs one process after the other, each with a new client.
@@ -83,17 +83,17 @@ impl Embedder {
         host: u64,
         host_history: Arc<Mutex<HostHistory>>,
     ) -> Embedder {
-        let name = format!("embedder {host}");
+        let lock_name = format!("embedder {host}");
         let client = Client::with_timeout(&client, actor.timeout());
         Embedder {
             actor,
             client,
-            name,
+            name: lock_name,
             host_history,
-            guard: None,
+            lock_guard: None,
             watch: None,
             manager: None,
-            in_flight: JoinSet::new(),
+            writes_in_flight: JoinSet::new(),
         }
     }
 
@@ -105,14 +105,14 @@ impl Embedder {
                 self.read_locally().await;
                 self.begin_writes();
             } else {
-                self.guard = None;
+                self.lock_guard = None;
             }
-            while let Some(result) = self.in_flight.join_next().await {
+            while let Some(result) = self.writes_in_flight.join_next().await {
                 result.expect("a write does not panic");
             }
             self.actor.sleep_random_millis(200, 800).await;
         }
-        self.guard = None;
+        self.lock_guard = None;
         self.manager = None;
         core::future::pending().await
     }
@@ -120,8 +120,8 @@ impl Embedder {
     async fn open_objects(&mut self) {
         let actor = &self.actor;
         let client = &self.client;
-        if self.guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
-            self.guard = self.take_lock().await;
+        if self.lock_guard.as_ref().is_none_or(|guard| guard.lease().remaining().is_none()) {
+            self.lock_guard = self.take_lock().await;
         }
         if self.watch.is_none() {
             self.watch = actor.call(Client::watch(client, Range::key("never written"), None)).await.ok();
@@ -139,7 +139,7 @@ impl Embedder {
             return None;
         }
         let needs = Needs::Node(node_id(actor.node?));
-        let commit_index = actor.moment().commit_index;
+        let commit_index = actor.progress().commit_index;
         // Only a watch uses the argument.
         let query = Query::Deposited(0);
         if actor.one_in(2) {
@@ -160,8 +160,9 @@ impl Embedder {
         let lease = actor.call(self.client.lease(random_lifetime(actor))).await.ok()?;
         let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
         if let Some(began_ns) = released_at_ns {
-            let is_held = matches!(lock_result, Err(ClientError::NotFree));
-            let failure = is_held.then(|| format!("{} has shut down without releasing its lock", self.name));
+            let is_still_held = matches!(lock_result, Err(ClientError::NotFree));
+            let failure =
+                is_still_held.then(|| format!("{} has shut down without releasing its lock", self.name));
             actor.report_call(began_ns, Needs::Quorum, failure);
         }
         lock_result.ok()
@@ -170,11 +171,12 @@ impl Embedder {
     /// Begins to write a key and some records. The guard proves that the client needs no other request before them.
     fn begin_writes(&mut self) {
         let actor = &self.actor;
-        if self.guard.is_some() && actor.is_active(Traffic::Log) {
+        if self.lock_guard.is_some() && actor.is_active(Traffic::Log) {
             let actor = actor.clone();
             let client = self.client.clone();
             let key = self.name.clone();
-            self.in_flight.spawn(async move { actor.call_ignoring_result(client.put(key, "running")).await });
+            self.writes_in_flight
+                .spawn(async move { actor.call_ignoring_result(client.put(key, "running")).await });
         }
         let Some(manager) = &self.manager else { return };
         if !actor.is_active(Traffic::Records) {
@@ -193,7 +195,7 @@ impl Embedder {
             };
             let sending =
                 records::send(actor.clone(), Arc::clone(&producer), topic.clone(), Acks::All, None, record);
-            self.in_flight.spawn(async { _ = sending.await });
+            self.writes_in_flight.spawn(async { _ = sending.await });
         }
     }
 
@@ -201,23 +203,23 @@ impl Embedder {
     pub(crate) async fn shut_down<T>(mut self, shutdown: impl Future<Output = T>) -> T {
         self.begin_writes();
         sleep(Duration::from_millis(1)).await;
-        while self.in_flight.try_join_next().is_some() {}
-        if !self.in_flight.is_empty() {
+        while self.writes_in_flight.try_join_next().is_some() {}
+        if !self.writes_in_flight.is_empty() {
             self.actor.hit(Mark::ShutDownUnderLoad);
         }
-        let began_ns = self.actor.moment().now_ns;
-        let mut guard = self.guard.take();
+        let began_ns = self.actor.progress().now_ns;
+        let mut guard = self.lock_guard.take();
         let had_lock = guard.as_ref().is_some_and(|guard| guard.lease().remaining().is_some());
         // The application cancels its work, or lets the shutdown do that.
         if guard.is_some() && !self.actor.one_in(2) {
             guard = None;
         }
-        let work = async {
+        let hold_until_lost = async {
             if let Some(guard) = guard {
                 guard.lost().await;
             }
         };
-        let (output, ()) = tokio::join!(biased; shutdown, work);
+        let (output, ()) = tokio::join!(biased; shutdown, hold_until_lost);
         lock(&self.host_history).lock_released_at_ns = had_lock.then_some(began_ns);
         self.try_all_objects().await;
         output
@@ -226,7 +228,7 @@ impl Embedder {
     async fn try_all_objects(mut self) {
         let actor = &self.actor;
         let client = &self.client;
-        let writes_ended = async { while self.in_flight.join_next().await.is_some() {} };
+        let writes_ended = async { while self.writes_in_flight.join_next().await.is_some() {} };
         if timeout(FAIL_FAST_TIMEOUT, writes_ended).await.is_err() {
             actor.report_violation(Rule::Clients, "a write outlasts the shutdown of its client".to_owned());
         }
@@ -255,12 +257,12 @@ impl Embedder {
 /// Checks that a call fails at once with this error.
 async fn expect_failure<T, E: Debug + PartialEq>(
     actor: &Actor,
-    name: &str,
+    call_name: &str,
     call: impl Future<Output = Result<T, E>>,
     expected_error: E,
 ) {
     let outcome = timeout(FAIL_FAST_TIMEOUT, call).await.map(|result| result.map(drop));
     if outcome != Ok(Err(expected_error)) {
-        actor.report_violation(Rule::Clients, format!("after a shutdown, {name} ends with {outcome:?}"));
+        actor.report_violation(Rule::Clients, format!("after a shutdown, {call_name} ends with {outcome:?}"));
     }
 }

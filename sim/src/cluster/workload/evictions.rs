@@ -37,7 +37,7 @@ enum Failure {
     Untrue(&'static str),
 }
 
-fn ensure(is_true: bool, description: &'static str) -> Result<(), Failure> {
+fn ensure_that(is_true: bool, description: &'static str) -> Result<(), Failure> {
     if is_true { Ok(()) } else { Err(Failure::Untrue(description)) }
 }
 
@@ -53,10 +53,10 @@ pub(super) async fn evict(actor: Actor) {
                 continue;
             }
             let holder = certificate_holder(&format!("holder-{round_number}.client"), 0);
-            let began_ns = actor.moment().now_ns;
+            let began_ns = actor.progress().now_ns;
             let client = actor.open_client_as(holder);
             let signal_timeout = GUARD_WATCH_DELAY_MAX + actor.timeout();
-            let round = Round { operator: &operator, client, name: holder.principal, signal_timeout };
+            let round = Round { operator: &operator, client, principal: holder.principal, signal_timeout };
             let failure = match round.run(method).await {
                 Ok(()) => {
                     actor.hit(Mark::HolderEvicted);
@@ -75,29 +75,29 @@ struct Round<'a> {
     operator: &'a Client,
     client: Client,
     /// Name of the holder, and of its lock.
-    name: Principal,
+    principal: Principal,
     /// Time within which a signal must arrive.
     signal_timeout: Duration,
 }
 
 impl Round<'_> {
     async fn run(&self, method: EvictionMethod) -> Result<(), Failure> {
-        let Round { operator, ref client, name, signal_timeout } = *self;
-        let lock_name = name.to_string();
-        let selector = SessionSelector::Of(name);
+        let Round { operator, ref client, principal, signal_timeout } = *self;
+        let lock_name = principal.to_string();
+        let selector = SessionSelector::Of(principal);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock_name)];
-        operator.restrict(name, grants.clone()).await?;
-        ensure(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
+        operator.restrict(principal, grants.clone()).await?;
+        ensure_that(client.own_grants().await?.as_ref() == Some(&grants), "a client reads its grants")?;
         let lease = client.lease(signal_timeout * 2).await?;
         let guard = lease.lock(&lock_name).await?;
-        ensure(self.is_lock_held().await?, "the operator sees the lock")?;
+        ensure_that(self.is_lock_held().await?, "the operator sees the lock")?;
         let expected_denial = match method {
             EvictionMethod::Revoke => {
-                operator.revoke(Revocation::Name(name)).await?;
+                operator.revoke(Revocation::Name(principal)).await?;
                 Some(DenialKind::Revoked)
             }
             EvictionMethod::Withdraw => {
-                operator.withdraw(name, grants.clone()).await?;
+                operator.withdraw(principal, grants.clone()).await?;
                 Some(DenialKind::Permission)
             }
             EvictionMethod::EndSession => {
@@ -115,30 +115,30 @@ impl Round<'_> {
             Err(error) if error.denial() == expected_denial => {}
             other => return Err(Failure::NextCommand(other)),
         }
-        ensure(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
+        ensure_that(timeout(signal_timeout, guard.lost()).await.is_ok(), "the holder learns of its loss")?;
         let lost_lease = guard.lease().clone();
         drop(guard);
         sleep(Duration::from_millis(500)).await;
-        ensure(self.is_lock_held().await?, "the lock is kept for the rest of its lease")?;
+        ensure_that(self.is_lock_held().await?, "the lock is kept for the rest of its lease")?;
         match method {
-            EvictionMethod::Revoke => operator.reinstate(Revocation::Name(name)).await?,
-            EvictionMethod::Withdraw => operator.grant(name, grants).await?,
+            EvictionMethod::Revoke => operator.reinstate(Revocation::Name(principal)).await?,
+            EvictionMethod::Withdraw => operator.grant(principal, grants).await?,
             EvictionMethod::EndSession => {
                 operator.end_sessions(selector, Release::UnsafeImmediate).await?;
             }
         }
         let next_guard =
             client.lease(signal_timeout).await?.with_timeout(signal_timeout / 2).lock(&lock_name).await;
-        ensure(
+        ensure_that(
             next_guard.as_ref().err() != Some(&ClientError::NotFree),
             "the lock is released when that is possible",
         )?;
-        ensure(lost_lease.remaining().is_none(), "a lost lock stays lost")?;
+        ensure_that(lost_lease.remaining().is_none(), "a lost lock stays lost")?;
         Ok(next_guard?.release().await?)
     }
 
     async fn is_lock_held(&self) -> Result<bool, ClientError> {
-        let sessions = self.operator.sessions(SessionSelector::Of(self.name)).await?;
+        let sessions = self.operator.sessions(SessionSelector::Of(self.principal)).await?;
         Ok(sessions.iter().flat_map(|session| &session.places).any(|place| !place.is_waiting))
     }
 }

@@ -64,15 +64,15 @@ impl ExternalDatabase {
     fn update(
         &self,
         partition_number: u32,
-        token: LogIndex,
+        fencing_token: LogIndex,
         position: Option<RecordPosition>,
     ) -> Result<Option<RecordPosition>, &'static str> {
         let mut rows = lock(&self.0);
         let row = rows.entry(partition_number).or_default();
-        if token < row.token {
+        if fencing_token < row.token {
             return Err("the partition has a later owner");
         }
-        row.token = token;
+        row.token = fencing_token;
         if position.is_some() {
             row.position = position;
         }
@@ -155,8 +155,8 @@ impl Plan {
         }
         let database = self.database.clone();
         let actor = actor.clone();
-        options.with_positions(move |partition_number, token| {
-            let stored_position = database.update(partition_number, token, None);
+        options.with_positions(move |partition_number, fencing_token| {
+            let stored_position = database.update(partition_number, fencing_token, None);
             if matches!(stored_position, Ok(Some(_))) {
                 actor.hit(Mark::PositionSupplied);
             }
@@ -181,7 +181,7 @@ impl Plan {
                 && self.guarantee == Guarantee::AtLeastOnce
             {
                 let member = name.clone();
-                let at = actor.moment().last_index;
+                let at = actor.progress().last_index;
                 actor.report(WorkloadEvent::Delivered(Delivery::Finished { member, position, at }));
             }
             match actor
@@ -265,8 +265,8 @@ impl Plan {
                 stored_position.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
             }
         };
-        let processed = match commit_result {
-            Ok(processed) => processed,
+        let processing_outcome = match commit_result {
+            Ok(processing_outcome) => processing_outcome,
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
                 Processed::CommitUnknown
             }
@@ -284,7 +284,7 @@ impl Plan {
         actor.report(WorkloadEvent::Delivered(Delivery::Processed {
             partition,
             offsets: first_offset..end_offset,
-            how: processed,
+            how: processing_outcome,
         }));
         Some(position)
     }

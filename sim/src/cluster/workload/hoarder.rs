@@ -27,7 +27,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
     let command = if hides_growth { HIDDEN_HOARD } else { HOARD };
     let client = actor.open_client(Caller::Client);
     while actor.phase() == Phase::Faults {
-        if is_write_refused(&actor, &client, command).await {
+        if write_hits_full_disk(&actor, &client, command).await {
             actor.hit(Mark::DatabaseFull);
             actor.sleep_random_millis(300, 1500).await;
             if actor.one_in(HOARDER_COUNT) {
@@ -37,7 +37,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         actor.sleep_random_millis(1, 10).await;
     }
     for _ in 0..WRITES_MAX {
-        if actor.is_work_over() || is_write_refused(&actor, &client, command).await {
+        if actor.is_work_over() || write_hits_full_disk(&actor, &client, command).await {
             break;
         }
     }
@@ -52,7 +52,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         if actor.is_work_over() {
             sleep_until(resumes_at).await;
         }
-        if !is_write_refused(&actor, &client, command).await {
+        if !write_hits_full_disk(&actor, &client, command).await {
             return;
         }
     }
@@ -77,7 +77,7 @@ pub(super) async fn send_burst(actor: Actor, at_ms: u64) {
 }
 
 /// Sends a command that adds a row. Returns whether it was refused for lack of space.
-async fn is_write_refused(actor: &Actor, client: &Client, command: &[u8]) -> bool {
+async fn write_hits_full_disk(actor: &Actor, client: &Client, command: &[u8]) -> bool {
     let write = async {
         match client.propose(own_command(command)).await {
             Err(ClientError::Rejected(Rejection::DiskFull)) => Ok(true),

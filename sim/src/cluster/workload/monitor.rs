@@ -18,9 +18,9 @@ pub(super) async fn poll_health(actor: Actor) {
             if actor.is_work_over() {
                 sleep(actor.random_millis(100, 200)).await;
             }
-            let began_ns = actor.moment().now_ns;
+            let began_ns = actor.progress().now_ns;
             if let Ok(health) = actor.call(client.cluster_health()).await {
-                actor.report(WorkloadEvent::Health { began: began_ns, health: Box::new(health) });
+                actor.report(WorkloadEvent::Health { began_ns, health: Box::new(health) });
             }
         }
     };
@@ -32,7 +32,7 @@ pub(super) async fn keep_lease(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     let lifetime = random_lifetime(&actor);
     while !actor.is_work_over() {
-        let opened_at_ns = actor.moment().now_ns;
+        let opened_at_ns = actor.progress().now_ns;
         let lease = actor.call(client.lease(lifetime)).await;
         actor.sleep_random_millis(100, 200).await;
         let Ok(lease) = lease else { continue };
@@ -42,7 +42,7 @@ pub(super) async fn keep_lease(actor: Actor) {
             is_valid = lease.remaining().is_some();
             // The renewals that were missed lie within one lifetime of the lease before the previous check.
             let lookback_ns = actor.shape().timeout() * MILLISECOND * 5 / 4;
-            let began_ns = opened_at_ns.max(actor.moment().now_ns.saturating_sub(lookback_ns));
+            let began_ns = opened_at_ns.max(actor.progress().now_ns.saturating_sub(lookback_ns));
             let failure = (!is_valid).then(|| format!("a lease of {lifetime:?} is lost"));
             actor.report_call(began_ns, Needs::Quorum, failure);
         }

@@ -120,8 +120,8 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
     client.change_members(steps).await.map(|_| true)
 }
 
-fn nodes_in_role(members: &Members, part: Part) -> impl Iterator<Item = NodeId> {
-    members.members.iter().filter(move |member| member.part == part).map(|member| member.node)
+fn nodes_in_role(members: &Members, role: Part) -> impl Iterator<Item = NodeId> {
+    members.members.iter().filter(move |member| member.part == role).map(|member| member.node)
 }
 
 /// Returns the steps that remove a node, and promote a learner in its place if there is one.

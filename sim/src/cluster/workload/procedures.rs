@@ -31,7 +31,7 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Name of a topic with a single replica.
 const SCRATCH_TOPIC: &str = "scratch";
 /// Lifetime of a token that expires during the run.
-const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
+const BRIEF_TOKEN_LIFETIME: Duration = Duration::from_secs(1);
 
 struct Operator {
     actor: Actor,
@@ -72,7 +72,7 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     }
     while !actor.is_work_over() {
         if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
-            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_LIFETIME).await
+            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_TOKEN_LIFETIME).await
         {
             actor.call_ignoring_result(client.cancel_join(welcome.node)).await;
         }
@@ -99,10 +99,14 @@ fn error_text(error: impl Display) -> String {
 
 impl Operator {
     /// Repeats a step until it succeeds. `goal` and the last error tell the world what the operator is waiting for.
-    async fn retry<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
+    async fn retry<T, F: Future<Output = Result<T, String>>>(
+        &self,
+        goal: &str,
+        attempt: impl Fn() -> F,
+    ) -> T {
         self.actor.set_operator_goal(Some(goal.to_owned()));
         loop {
-            match step().await {
+            match attempt().await {
                 Ok(output) => return output,
                 Err(obstacle) => self.actor.set_operator_goal(Some(format!("{goal}: {obstacle}"))),
             }
@@ -129,7 +133,7 @@ impl Operator {
 
     /// Operating, Readiness. Returns the hosts with their nodes.
     async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
-        let step = || async {
+        let attempt = || async {
             let hosts = hosts_of(&self.client.members().await.map_err(error_text)?);
             if hosts.len() != self.host_count {
                 return Err(format!("the members are {hosts:?}"));
@@ -139,7 +143,7 @@ impl Operator {
             }
             Ok(hosts)
         };
-        self.retry("all nodes are ready", step).await
+        self.retry("all nodes are ready", attempt).await
     }
 
     /// Stops the node of a host, and leaves it down for a while.
@@ -161,8 +165,8 @@ impl Operator {
                 // The client asks for the members after its first answer, and the node may have lost power in between.
                 self.actor.report(WorkloadEvent::Exempt(Exemption::LostBeforeDiscovery));
             } else if is_connected && self.host_count > 2 {
-                let step = || async { client.metadata().await.map_err(error_text) };
-                self.retry("a client that was given only the stopped node has found another", step).await;
+                let attempt = || async { client.metadata().await.map_err(error_text) };
+                self.retry("a client that was given only the stopped node has found another", attempt).await;
             }
             client.close();
             self.command_host(host, HostCommand::Start);
@@ -173,7 +177,7 @@ impl Operator {
     /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will. Returns whether the node
     /// was ready.
     async fn wait_until_stoppable(&self, node: NodeId) -> bool {
-        let step = || async {
+        let attempt = || async {
             let health = self.client.cluster_health().await.map_err(error_text)?;
             let target = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
             let are_all_ready = health.members.iter().all(|member| member.not_ready.is_none());
@@ -186,7 +190,7 @@ impl Operator {
                 None => Ok(target.not_ready.is_none()),
             }
         };
-        self.retry("a node can be stopped", step).await
+        self.retry("a node can be stopped", attempt).await
     }
 
     /// Upgrading, Rolling upgrade.
@@ -220,7 +224,7 @@ impl Operator {
         let pasted_token = format!("'{token}'\n").parse().expect("a token survives its text");
         let mut config = JoinConfig::new(pasted_token, peer_addresses.collect(), address_of(host));
         config.timeout = timeout;
-        let window = self.actor.linearization_window();
+        let linearization_window = self.actor.linearization_window();
         let signing_loop = async {
             loop {
                 sleep(RETRY_INTERVAL * 3).await;
@@ -233,7 +237,7 @@ impl Operator {
             () = signing_loop => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
-        self.actor.claim(window, (token.id(), welcome.node), |(id, node), state| {
+        self.actor.claim(linearization_window, (token.id(), welcome.node), |(id, node), state| {
             Some(state.tokens.as_ref()?.token(id).is_some_and(|token| token.admitted.contains(&node.value())))
         });
         Ok(welcome)
@@ -241,12 +245,12 @@ impl Operator {
 
     /// Joining, Join tokens. Starts a new node on an empty host.
     async fn join(&self, host: u64) {
-        let step = || async {
+        let attempt = || async {
             let token = self.create_token().await;
             let welcome = self.enroll(&token, host, Duration::from_secs(60)).await.map_err(error_text)?;
             Ok((token, welcome))
         };
-        let (token, welcome) = self.retry("a node has joined", step).await;
+        let (token, welcome) = self.retry("a node has joined", attempt).await;
         self.command_host(host, HostCommand::Join(welcome.node, welcome.members));
         self.command_host(host, HostCommand::Start);
         self.try_invalid_token(token).await;
@@ -264,13 +268,13 @@ impl Operator {
             })
             .await;
         } else if self.actor.one_in(2)
-            && let Ok(brief_token) = self.client.create_token(1, BRIEF_LIFETIME).await
+            && let Ok(brief_token) = self.client.create_token(1, BRIEF_TOKEN_LIFETIME).await
         {
             token = brief_token;
             reason = "expired";
             // Cluster time stalls without a leader, but a session ends only after its lifetime in cluster time.
-            let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
-            sleep(BRIEF_LIFETIME * 3 / 2).await;
+            let Ok(session) = self.client.open_session(BRIEF_TOKEN_LIFETIME).await else { return };
+            sleep(BRIEF_TOKEN_LIFETIME * 3 / 2).await;
             if session.renew().await != Err(ClientError::SessionExpired) {
                 return;
             }
@@ -289,9 +293,9 @@ impl Operator {
         // Waits until the faults have ended.
         self.actor.until_phase(Phase::Quorum, core::future::pending::<()>()).await;
         for host in hosts.iter().copied() {
-            let members = self.wait_all_ready().await;
+            let hosts_and_nodes = self.wait_all_ready().await;
             let Some((_, former_node)) =
-                members.into_iter().find(|(host_of_member, _)| *host_of_member == host)
+                hosts_and_nodes.into_iter().find(|(host_of_member, _)| *host_of_member == host)
             else {
                 continue;
             };
@@ -338,17 +342,17 @@ impl Operator {
     /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
     /// deleted.
     async fn delete_scratch_topic(&self, former_node: NodeId) {
-        let step = || async {
+        let attempt = || async {
             let members = self.client.members().await.map_err(error_text)?;
             if members.members.iter().any(|member| member.node == former_node && member.part != Part::Learner)
             {
                 return Err(format!("the members are {members:?}"));
             }
             let (_, metadata) = self.client.metadata().await.map_err(error_text)?;
-            let Some((topic, record)) = metadata.topic_named(SCRATCH_TOPIC) else { return Ok(()) };
+            let Some((topic, topic_record)) = metadata.topic_named(SCRATCH_TOPIC) else { return Ok(()) };
             // The controller may have moved the copy before the disk was lost.
             let has_only_copy =
-                matches!(&record.partitions[..], [partition] if partition.replicas == [former_node]);
+                matches!(&topic_record.partitions[..], [partition] if partition.replicas == [former_node]);
             if members.removed.contains(&former_node) && has_only_copy {
                 self.report_violation(format!(
                     "node {former_node} was removed with the only copy of a partition"
@@ -360,20 +364,21 @@ impl Operator {
             self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(error_text)?;
             Err("it was still there".to_owned())
         };
-        self.retry("the topic of the former member is deleted", step).await;
+        self.retry("the topic of the former member is deleted", attempt).await;
     }
 
     /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.
     async fn move_replica_to(&self, node: NodeId) {
         let Ok((_, metadata)) = self.client.metadata().await else { return };
-        let other_partitions =
-            metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
-        let Some((partition, record)) = self.actor.pick(other_partitions) else { return };
-        let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
+        let partitions_elsewhere = metadata
+            .all_partitions()
+            .filter(|(_, partition_record)| !partition_record.replicas.contains(&node));
+        let Some((partition, partition_record)) = self.actor.pick(partitions_elsewhere) else { return };
+        let target = partition_record.replicas.iter().copied().skip(1).chain([node]).collect();
         self.actor
             .call_ignoring_result(self.client.propose_metadata(Command::StartReassignment {
                 partition,
-                epoch: record.epoch,
+                epoch: partition_record.epoch,
                 target,
             }))
             .await;
@@ -436,8 +441,9 @@ impl Operator {
 
     /// Operating, Remove a node.
     async fn scale_down(&mut self, host: u64) {
-        let members = self.wait_all_ready().await;
-        let Some((_, node)) = members.into_iter().find(|(member_host, _)| *member_host == host) else {
+        let hosts_and_nodes = self.wait_all_ready().await;
+        let Some((_, node)) = hosts_and_nodes.into_iter().find(|(member_host, _)| *member_host == host)
+        else {
             return;
         };
         if self.actor.shape().has_partitions() {
@@ -464,7 +470,7 @@ impl Operator {
 
     async fn drain(&self, node: NodeId) {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
-        let step = || async {
+        let attempt = || async {
             // As many nodes as replicas must remain, so no other node may drain.
             let mismarked_node = manager.with_metadata(|metadata| {
                 metadata
@@ -484,6 +490,6 @@ impl Operator {
                 None => Ok(()),
             }
         };
-        self.retry("the node is drained", step).await;
+        self.retry("the node is drained", attempt).await;
     }
 }

@@ -122,15 +122,15 @@ fn access_programs(scenario: &Scenario, new_actor: impl Fn() -> Actor) -> Vec<Bo
 }
 
 /// Returns the administrators, and one process with the producers and two consumers.
-fn topic_programs(shape: &Shape, actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+fn topic_programs(shape: &Shape, new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
     let mut programs: Vec<_> = (0..generator::ADMINISTRATOR_COUNT)
-        .map(|_| generator::program(actor(), Role::Administrator))
+        .map(|_| generator::program(new_actor(), Role::Administrator))
         .collect();
-    let process_actor = actor();
-    let producers = records::Workload::new(&actor);
-    let consumers = [actor(), actor()];
+    let process_actor = new_actor();
+    let producers = records::Workload::new(&new_actor);
+    let consumers = [new_actor(), new_actor()];
     if shape.has_scheduled_upgrade() && process_actor.one_in(2) {
-        programs.push(Box::pin(operator::raise_level(actor())));
+        programs.push(Box::pin(operator::raise_level(new_actor())));
     }
     programs.push(Box::pin(async move {
         let Some(manager) = records::open_manager(
@@ -159,7 +159,7 @@ fn database_programs(
 ) -> Vec<BoxFuture<()>> {
     let mut programs: Vec<BoxFuture<()>> = Vec::new();
     if app.has_hoarders() {
-        let hides_growth = shape.on_disk.is_some_and(|limits| limits.hides_growth);
+        let hides_growth = shape.on_disk.is_some_and(|settings| settings.hides_growth);
         for _ in 0..hoarder::HOARDER_COUNT {
             programs.push(Box::pin(hoarder::fill_disks(new_actor(), hides_growth)));
         }

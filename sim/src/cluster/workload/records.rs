@@ -37,8 +37,8 @@ const PENDING_RECORDS_MAX: usize = 6;
 pub struct Workload([Actor; 3]);
 
 impl Workload {
-    pub(super) fn new(actor: impl Fn() -> Actor) -> Workload {
-        Workload([(); 3].map(|()| actor()))
+    pub(super) fn new(new_actor: impl Fn() -> Actor) -> Workload {
+        Workload([(); 3].map(|()| new_actor()))
     }
 
     pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
@@ -77,7 +77,7 @@ pub(super) fn into_shared_manager(manager: PartitionManager) -> Arc<PartitionMan
 pub(super) async fn open_manager(
     actor: &Actor,
     client: &Client,
-    until: Phase,
+    give_up_phase: Phase,
 ) -> Option<Arc<PartitionManager>> {
     let open_loop = async {
         loop {
@@ -87,7 +87,7 @@ pub(super) async fn open_manager(
             }
         }
     };
-    actor.until_phase(until, open_loop).await
+    actor.until_phase(give_up_phase, open_loop).await
 }
 
 /// Draws a partition, and returns the name of its topic and its number.
@@ -112,7 +112,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
     let mut pending_sends = JoinSet::new();
     let last_committed = LastCommitted::default();
     while !actor.is_work_over() {
-        if let Some((topic, partition)) = random_partition(&actor, &manager) {
+        if let Some((topic, partition_number)) = random_partition(&actor, &manager) {
             let new_producer = || Arc::new(Producer::new(Arc::clone(&manager), &topic, settings));
             let producer = producers.entry(topic.clone()).or_insert_with(new_producer);
             let lets_producer_route = actor.one_in(4);
@@ -123,10 +123,14 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
                 value.resize(value.len() + to_usize(padding_bytes), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let record = Record { key, value: value.into() };
-                let partition = if lets_producer_route { None } else { Some(partition) };
+                let partition_number = if lets_producer_route { None } else { Some(partition_number) };
                 let sending =
-                    send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition, record);
-                pending_sends.spawn(last_committed.clone().check(actor.clone(), sequence, sending));
+                    send(actor.clone(), Arc::clone(producer), topic.clone(), acks, partition_number, record);
+                pending_sends.spawn(last_committed.clone().send_and_check_order(
+                    actor.clone(),
+                    sequence,
+                    sending,
+                ));
             }
         }
         // A partition without a leader does not stop the records of the others at once.
@@ -176,7 +180,7 @@ struct CommittedRecord {
 
 impl LastCommitted {
     /// Sends a record, and checks that its offset and that of the last committed record are in the order of their sequence numbers.
-    async fn check(
+    async fn send_and_check_order(
         self,
         actor: Actor,
         sequence: u64,
@@ -219,7 +223,7 @@ pub(super) async fn send(
             None => producer.send(record).await,
         }
     };
-    let began_ns = actor.moment().now_ns;
+    let began_ns = actor.progress().now_ns;
     let started_at = Instant::now();
     // The outer error goes to the checkers as usual. The inner one is reported below, with another requirement.
     let call = async {

@@ -50,12 +50,12 @@ pub(super) async fn change_policies(actor: Actor) {
 
 /// Takes access away from the programs: revokes their name, ends their sessions, or narrows their grants.
 async fn suspend_access(actor: &Actor, operator: &Client) -> Result<(), AccessError> {
-    let name = program_identity().principal;
+    let principal = program_identity().principal;
     let mut grants = grants_of_programs();
     let resource = actor.pick([Resource::Key, Resource::Lock, Resource::Topic, Resource::Group]);
     match actor.below(6) {
-        0 | 1 => return operator.revoke(Revocation::Name(name)).await,
-        2 => return operator.end_sessions(SessionSelector::Of(name), Release::AtExpiry).await.map(drop),
+        0 | 1 => return operator.revoke(Revocation::Name(principal)).await,
+        2 => return operator.end_sessions(SessionSelector::Of(principal), Release::AtExpiry).await.map(drop),
         3 => grants.clear(),
         4 => grants.retain(|grant| Some(grant.resource) != resource),
         _ => {
@@ -64,23 +64,23 @@ async fn suspend_access(actor: &Actor, operator: &Client) -> Result<(), AccessEr
             }
         }
     }
-    operator.restrict(name, grants).await
+    operator.restrict(principal, grants).await
 }
 
 /// Gives the programs the grants that they need, and sometimes one that they do not.
 async fn restore_access(actor: &Actor, operator: &Client) {
-    let name = program_identity().principal;
+    let principal = program_identity().principal;
     let needed_grants = grants_of_programs();
     let attempt = || async {
         let policy = operator.policy().await?;
-        if policy.revocations().any(|revocation| *revocation == Revocation::Name(name)) {
-            operator.reinstate(Revocation::Name(name)).await?;
+        if policy.revocations().any(|revocation| *revocation == Revocation::Name(principal)) {
+            operator.reinstate(Revocation::Name(principal)).await?;
         }
-        if policy.grants_of(&name) != Some(&needed_grants) {
-            operator.restrict(name, needed_grants.clone()).await?;
+        if policy.grants_of(&principal) != Some(&needed_grants) {
+            operator.restrict(principal, needed_grants.clone()).await?;
         } else if actor.phase() <= Phase::Healed && actor.one_in(2) {
             let spare_grant = Grant::new(Access::Read, Resource::Custom, "spare");
-            operator.restrict(name, [&needed_grants[..], &[spare_grant]].concat()).await?;
+            operator.restrict(principal, [&needed_grants[..], &[spare_grant]].concat()).await?;
         }
         Ok::<(), AccessError>(())
     };

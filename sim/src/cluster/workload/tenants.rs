@@ -26,9 +26,9 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
 
-/// Returns the holder of a certificate for a name. `certificate` tells apart several with the same name.
-pub(super) fn certificate_holder(name: &str, certificate: u64) -> Holder {
-    Holder { principal: name.parse().expect("a valid name"), certificate }
+/// Returns the holder of a certificate for a name. `certificate_number` tells apart several with the same name.
+pub(super) fn certificate_holder(name: &str, certificate_number: u64) -> Holder {
+    Holder { principal: name.parse().expect("a valid name"), certificate: certificate_number }
 }
 
 /// Returns the holder of the other programs' client certificate.
@@ -47,20 +47,21 @@ fn tenants() -> [Holder; 3] {
 
 /// Returns whether the application passes the checks of restricted clients on to the key-value store.
 pub(super) fn is_supported_by(app: &impl Application) -> bool {
-    let caller = program_identity().principal;
+    let principal = program_identity().principal;
     let grants = Grant::all(Access::Read, "");
-    app.coordinates() && app.machine().authorizer().query(&Permissions::new(&caller, &grants), b"key").is_ok()
+    app.coordinates()
+        && app.machine().authorizer().query(&Permissions::new(&principal, &grants), b"key").is_ok()
 }
 
 /// Returns the programs of the operator, of the tenants, and of the removed nodes.
-pub(super) fn all_programs(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
-    let tenant = |index| -> BoxFuture<()> { Box::pin(Tenant::new(actor(), index).run()) };
+pub(super) fn all_programs(new_actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let tenant = |index| -> BoxFuture<()> { Box::pin(Tenant::new(new_actor(), index).run()) };
     let other_programs: [BoxFuture<()>; 2] =
-        [Box::pin(change_policies(actor())), Box::pin(act_as_removed_nodes(actor()))];
+        [Box::pin(keep_changing_policy(new_actor())), Box::pin(act_as_removed_nodes(new_actor()))];
     (0..tenants().len()).map(tenant).chain(other_programs).collect()
 }
 
-async fn change_policies(actor: Actor) {
+async fn keep_changing_policy(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
@@ -133,28 +134,28 @@ struct Tenant {
     /// The client of a tenant with another name.
     rival_client: Client,
     /// A client without restrictions, which finds the nodes and the partitions.
-    admin_client: Client,
+    unrestricted_client: Client,
     /// ID of the last session that it has opened.
     session: Option<LogIndex>,
     /// Sequence number of its last command in a session.
-    sequence: u64,
+    last_sequence: u64,
 }
 
 impl Tenant {
     fn new(actor: Actor, index: usize) -> Tenant {
         let holder = tenants()[index];
-        let admin_client = actor.open_client(Caller::Client);
-        let rival_client = tenants()
+        let unrestricted_client = actor.open_client(Caller::Client);
+        let rival = tenants()
             .into_iter()
             .find(|other| other.principal != holder.principal)
             .expect("there are two names");
         Tenant {
             client: actor.open_client_as(holder),
-            rival_client: actor.open_client_as(rival_client),
-            admin_client,
+            rival_client: actor.open_client_as(rival),
+            unrestricted_client,
             actor,
             session: None,
-            sequence: 0,
+            last_sequence: 0,
         }
     }
 
@@ -162,7 +163,7 @@ impl Tenant {
         let actor = self.actor.clone();
         while actor.phase() < Phase::Healed {
             let Some(Ok(members)) =
-                actor.until_phase(Phase::WorkOver, self.admin_client.members_of_any_node()).await
+                actor.until_phase(Phase::WorkOver, self.unrestricted_client.members_of_any_node()).await
             else {
                 actor.sleep_random_millis(50, 200).await;
                 continue;
@@ -188,8 +189,8 @@ impl Tenant {
             // The requests that need a session open one first.
             (0, _) | (1..5, None) => return self.open_session(address).await,
             (1..4, Some(session)) => {
-                self.sequence += 1;
-                let ticket = Ticket { session, number: self.sequence, oldest: self.sequence };
+                self.last_sequence += 1;
+                let ticket = Ticket { session, number: self.last_sequence, oldest: self.last_sequence };
                 Request::Propose(Proposal::Once { ticket, command: self.random_command() })
             }
             // A client with another name must not use the session.
@@ -209,7 +210,7 @@ impl Tenant {
     async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
         let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
         let guessed_renewal =
-            self.actor.has_access_control().then(|| renewal_request(self.actor.moment().last_index.next()));
+            self.actor.has_access_control().then(|| renewal_request(self.actor.progress().last_index.next()));
         let (reply, _) = tokio::join!(biased; self.client.request(address, open_request), async {
             self.rival_client.request(address, guessed_renewal?).await.ok()
         });
@@ -256,19 +257,18 @@ impl Tenant {
             0 => self.random_key(),
             1 => Query::Count(self.random_range()).encode(),
             2 => Query::Scan(Scan::of(self.random_range())).encode(),
-            _ => {
-                Query::Watch { range: self.random_range(), after: self.actor.moment().commit_index }.encode()
-            }
+            _ => Query::Watch { range: self.random_range(), after: self.actor.progress().commit_index }
+                .encode(),
         }
     }
 
     /// Reads or waits for records, or tries to change a topic.
     async fn use_topic(&self) -> Option<Reply> {
-        let (_, metadata) = self.admin_client.metadata().await.ok()?;
-        let (partition, record) = self.actor.pick(metadata.all_partitions())?;
-        let address = &metadata.node(record.leader?)?.address;
+        let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
+        let (partition, partition_record) = self.actor.pick(metadata.all_partitions())?;
+        let address = &metadata.node(partition_record.leader?)?.address;
         let ask = |ask| Request::Ask { partition, epoch: None, ask };
-        let partition_request = match self.actor.below(5) {
+        let question = match self.actor.below(5) {
             0 => {
                 // No topic has this version, so the command changes nothing.
                 let topic = partition.topic;
@@ -300,7 +300,7 @@ impl Tenant {
             2 => Question::Delete(Offset::new(0)),
             _ => {
                 let offsets =
-                    self.admin_client.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
+                    self.unrestricted_client.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
                 let Reply::Told(Ok(Answer::Offsets { end, .. })) = offsets else { return None };
                 Question::Plain(PartitionRequest::Consume(Consume {
                     from: end,
@@ -310,12 +310,12 @@ impl Tenant {
                 }))
             }
         };
-        let needs_exchange = matches!(partition_request, Question::Delete(_));
+        let needs_exchange = matches!(question, Question::Delete(_));
         let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
             let exchange_session = self.actor.below(u64::MAX);
-            Request::exchange_of(exchange_session, partition, record.leader_epoch, partition_request)
+            Request::exchange_of(exchange_session, partition, partition_record.leader_epoch, question)
         } else {
-            ask(partition_request.plain())
+            ask(question.plain())
         };
         self.client.request(address, request).await.ok()
     }

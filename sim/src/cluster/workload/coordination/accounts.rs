@@ -57,7 +57,7 @@ pub(super) async fn run_accountant(
     let mut next_value = || values.next().unwrap_or_default();
     while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
-        accountant.read().await;
+        accountant.read_without_index().await;
         actor.sleep_random_millis(5, 150).await;
     }
     let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
@@ -68,7 +68,7 @@ pub(super) async fn run_accountant(
     while actor.is_active(Traffic::Log) {
         match actor.below(13) {
             0 | 1 => accountant.scan().await,
-            2 | 3 => _ = accountant.read().await,
+            2 | 3 => _ = accountant.read_without_index().await,
             4 => accountant.write_without_transaction(next_value()).await,
             5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
             5 => actor.call_ignoring_result(session.renew()).await,
@@ -120,14 +120,14 @@ impl Accountant<'_> {
         self.known_index > LogIndex::default()
     }
 
-    /// Draws a transaction that changes two accounts and scans all. With `is_held`, its keys belong to the session.
-    fn draw(&self, value: Bytes, is_held: bool) -> Transaction {
+    /// Draws a transaction that changes two accounts and scans all. With `is_session_owned`, its keys belong to the session.
+    fn random_transaction(&self, value: Bytes, is_session_owned: bool) -> Transaction {
         let actor = self.actor;
         let keys = &self.keys;
         let source_key = keys.random_account(actor);
         let target_key = keys.random_account(actor);
-        let test = self.random_test(&source_key);
-        let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held };
+        let condition = self.random_test(&source_key);
+        let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held: is_session_owned };
         let change = match actor.below(12) {
             0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
             1 => Operation::Delete(keys.accounts_range()),
@@ -136,7 +136,7 @@ impl Accountant<'_> {
         };
         let scan = || Operation::Scan(Scan::of(keys.accounts_range()));
         let mut transaction =
-            Transaction::new().when(source_key.clone(), test).then(put(source_key.clone())).then(change);
+            Transaction::new().when(source_key.clone(), condition).then(put(source_key.clone())).then(change);
         match actor.below(8) {
             0 => {
                 transaction =
@@ -163,9 +163,9 @@ impl Accountant<'_> {
             return Ok(None);
         }
         let is_in_session = !actor.one_in(3);
-        let is_held = actor.one_in(if is_in_session { 3 } else { 30 });
-        let transaction = self.draw(value, is_held);
-        let commit_index = actor.moment().commit_index;
+        let is_session_owned = actor.one_in(if is_in_session { 3 } else { 30 });
+        let transaction = self.random_transaction(value, is_session_owned);
+        let commit_index_before = actor.progress().commit_index;
         let request = async {
             if is_in_session {
                 actor.call(ClientSession::transact(session, &transaction)).await
@@ -188,7 +188,7 @@ impl Accountant<'_> {
         if is_in_session {
             actor.observe(Observation::Executed { session: session.id(), at: transacted.at });
         }
-        actor.require(transacted.at > commit_index, &transacted);
+        actor.require(transacted.at > commit_index_before, &transacted);
         actor.observe(Observation::Transacted(self.keys.transacted_in_store(transacted)));
         Ok(page)
     }
@@ -238,7 +238,7 @@ impl Accountant<'_> {
     }
 
     /// Sends one of the reads whose results have no index.
-    async fn read(&self) -> Option<()> {
+    async fn read_without_index(&self) -> Option<()> {
         let Accountant { actor, keys, .. } = self;
         let window = actor.linearization_window();
         let key = keys.random_account(actor);

@@ -6,7 +6,7 @@ use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
 use crate::cluster::app::ledger::{Command, Encoding, Ledger};
-use crate::cluster::app::recorded::{poison, probe};
+use crate::cluster::app::recorded::{divergence_probe, poison};
 use crate::cluster::workload::actor::Actor;
 use crate::kit::faults::Window;
 
@@ -37,7 +37,7 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
     let client = actor.open_client(Caller::Client);
     actor.wait_until(window.begins).await;
     while actor.millis_elapsed() < window.ends {
-        actor.call_ignoring_result(client.propose(probe())).await;
+        actor.call_ignoring_result(client.propose(divergence_probe())).await;
         sleep(COMMAND_INTERVAL).await;
     }
     // The node is seen to agree again only at a command that follows the comparison of its last wrong result.

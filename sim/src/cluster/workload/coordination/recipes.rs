@@ -3,7 +3,7 @@
 //! Each program has two participants on one lease. A participant that waits when the work is over keeps waiting, so a queue
 //! that does not advance keeps the run from ending.
 
-use rivven_cluster::client::{ClientError, Queue, Rule as Turn};
+use rivven_cluster::client::{ClientError, Queue, Rule as GrantRule};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{INDEXES, Operation, Range, Test, Transaction};
 use rivven_cluster::rng::Stream;
@@ -69,12 +69,12 @@ impl Participant<'_> {
         let mut barrier_round = 0_u64;
         while actor.is_active(Traffic::Log) && self.observe_lease() && !actor.one_in(30) {
             let recipe = if actor.one_in(3) { recipes[1] } else { recipes[0] };
-            let (queue, turn) = match recipe {
-                Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
-                Recipe::Lock => (Queue::Lock, Turn::First),
-                Recipe::Election => (Queue::Election, Turn::First),
-                Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMIT_COUNT)),
-                Recipe::Service => (Queue::Service, Turn::Always),
+            let (queue, grant_rule) = match recipe {
+                Recipe::Lock if actor.one_in(3) => (Queue::Lock, GrantRule::Shared),
+                Recipe::Lock => (Queue::Lock, GrantRule::First),
+                Recipe::Election => (Queue::Election, GrantRule::First),
+                Recipe::Semaphore => (Queue::Semaphore, GrantRule::Permits(PERMIT_COUNT)),
+                Recipe::Service => (Queue::Service, GrantRule::Always),
                 Recipe::Barrier => {
                     if self.pass_barrier(&format!("{}.{barrier_round}", self.name)).await.is_err() {
                         // The entries of a failed round may still be there, and would count in the next one.
@@ -84,8 +84,8 @@ impl Participant<'_> {
                     continue;
                 }
             };
-            if let Ok(guard) = self.acquire_place(queue, turn).await {
-                self.hold(guard, queue, turn).await;
+            if let Ok(guard) = self.acquire_place(queue, grant_rule).await {
+                self.hold(guard, queue, grant_rule).await;
             }
             actor.sleep_random_millis(5, 250).await;
         }
@@ -95,7 +95,7 @@ impl Participant<'_> {
     fn observe_lease(&self) -> bool {
         let Some(remaining) = self.lease.remaining() else { return false };
         let valid_until_ns =
-            self.actor.moment().now_ns + u64::try_from(remaining.as_nanos()).unwrap_or_default();
+            self.actor.progress().now_ns + u64::try_from(remaining.as_nanos()).unwrap_or_default();
         self.actor.observe(Observation::LeaseReliance {
             session: self.lease.session().id(),
             until: valid_until_ns,
@@ -104,17 +104,17 @@ impl Participant<'_> {
     }
 
     /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
-    async fn acquire_place(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
+    async fn acquire_place(&self, queue: Queue, grant_rule: GrantRule) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
         let wait_timeout = self.actor.random_millis(1, 200);
         let lease =
             if actor.one_in(8) { Lease::with_timeout(self.lease, wait_timeout) } else { self.lease.clone() };
         let acquisition = actor.call(async {
-            match (queue, turn) {
+            match (queue, grant_rule) {
                 (Queue::Election, _) => lease.elect(RECIPE_NAME, self.name.clone()).await,
                 (Queue::Semaphore, _) => lease.acquire(RECIPE_NAME, PERMIT_COUNT).await,
                 (Queue::Service, _) => lease.register(RECIPE_NAME, self.name.clone()).await,
-                (_, Turn::Shared) => lease.lock_shared(RECIPE_NAME).await,
+                (_, GrantRule::Shared) => lease.lock_shared(RECIPE_NAME).await,
                 (_, _) => Lease::lock(&lease, RECIPE_NAME).await,
             }
         });
@@ -126,27 +126,27 @@ impl Participant<'_> {
     }
 
     /// Returns the record of a place in a queue that this participant has just obtained.
-    fn tenure(&self, guard: &LockGuard, queue: String, turn: Turn) -> Tenure {
-        let moment = self.actor.moment();
+    fn tenure(&self, guard: &LockGuard, queue_prefix: String, grant_rule: GrantRule) -> Tenure {
+        let progress = self.actor.progress();
         let token = LogIndex::new(guard.token());
         Tenure {
-            queue: queue.into(),
-            turn,
+            queue: queue_prefix.into(),
+            turn: grant_rule,
             token,
-            since: moment.last_index,
-            from: moment.now_ns,
-            until: moment.now_ns,
+            since: progress.last_index,
+            from: progress.now_ns,
+            until: progress.now_ns,
         }
     }
 
     /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
-    async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
+    async fn hold(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
-        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE_NAME), turn);
+        let mut tenure = self.tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
         let hold_time =
             if actor.one_in(8) { actor.random_millis(1000, 4000) } else { actor.random_millis(10, 400) };
         let work = async {
-            self.use_place(&guard, queue, turn).await;
+            self.use_place(&guard, queue, grant_rule).await;
             actor.until_phase(Phase::WorkOver, sleep(hold_time)).await;
         };
         tokio::select! {
@@ -154,7 +154,7 @@ impl Participant<'_> {
             () = guard.lost() => {}
             () = work => {}
         }
-        tenure.until = actor.moment().now_ns;
+        tenure.until = actor.progress().now_ns;
         actor.observe(Observation::Held(tenure));
         self.observe_lease();
         if actor.injects_fault_one_in(8) {
@@ -167,7 +167,7 @@ impl Participant<'_> {
     }
 
     /// Uses one of the operations on a place that is held.
-    async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
+    async fn use_place(&self, guard: &LockGuard, queue: Queue, grant_rule: GrantRule) {
         let client = self.client;
         match self.actor.below(6) {
             0 | 1 => self.actor.call_ignoring_result(guard.set_value(self.name.clone())).await,
@@ -190,7 +190,7 @@ impl Participant<'_> {
                     .call_ignoring_result(client.put(format!("{}copy", queue.prefix(RECIPE_NAME)), ""))
                     .await
             }
-            5 if turn == Turn::First => _ = self.evict_waiter(guard, queue).await,
+            5 if grant_rule == GrantRule::First => _ = self.evict_waiter(guard, queue).await,
             _ => {}
         }
     }
@@ -234,7 +234,8 @@ impl Participant<'_> {
         let pass = || async {
             sleep(actor.random_millis(0, 150)).await;
             let guard = actor.call(self.lease.barrier(name, BARRIER_SIZE)).await?;
-            let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(BARRIER_SIZE));
+            let tenure =
+                self.tenure(&guard, Queue::Barrier.prefix(name), GrantRule::Participants(BARRIER_SIZE));
             actor.observe(Observation::Held(tenure));
             if waits_for_others { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };

@@ -44,7 +44,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
         actor.sleep_random_millis(500, 3000).await;
     }
     while actor.is_active(Traffic::Log) {
-        let after = watch.after();
+        let position = watch.after();
         // A watch that stops waiting misses nothing.
         let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
         // `None` if the wait has timed out, or the work is over.
@@ -53,19 +53,33 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
             Some(Ok(changes)) => {
                 let range = keys.range_in_store(range.clone());
                 let changes = keys.changes_in_store(changes);
-                actor.observe(Observation::Watched(Watched { watch: watch_id, range, after, changes }));
+                actor.observe(Observation::Watched(Watched {
+                    watch: watch_id,
+                    range,
+                    after: position,
+                    changes,
+                }));
             }
             Some(Err(ClientError::Refused(_))) => {
                 let range = keys.range_in_store(range);
-                actor.observe(Observation::Compacted { range, after, until: actor.moment().last_index });
+                actor.observe(Observation::Compacted {
+                    range,
+                    after: position,
+                    until: actor.progress().last_index,
+                });
                 return actor.hit(Mark::WatchCompacted);
             }
             Some(Err(_)) => actor.sleep_random_millis(50, 500).await,
             // The watch has advanced without a change in its range.
-            None if watch.after() > after => {
+            None if watch.after() > position => {
                 let range = keys.range_in_store(range.clone());
                 let changes = Changes { until: watch.after(), changes: Vec::new() };
-                actor.observe(Observation::Watched(Watched { watch: watch_id, range, after, changes }));
+                actor.observe(Observation::Watched(Watched {
+                    watch: watch_id,
+                    range,
+                    after: position,
+                    changes,
+                }));
             }
             None => {}
         }
@@ -86,19 +100,21 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
 /// Watches from the start of the log, and then from the oldest position that the store says it has.
 async fn replay_history(actor: &Actor, keys: &Keys, watch_id: u64) {
     let range = keys.all();
-    let mut after = LogIndex::default();
+    let mut position = LogIndex::default();
     for _ in 0..4 {
-        let Ok(mut watch) = actor.call(keys.client.watch(range.clone(), Some(after))).await else { return };
+        let Ok(mut watch) = actor.call(keys.client.watch(range.clone(), Some(position))).await else {
+            return;
+        };
         match timeout(actor.random_millis(200, 500), actor.call(watch.next())).await {
-            Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => after = compacted.kept,
+            Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => position = compacted.kept,
             // The history begins with the first transaction, which may be later.
-            Ok(Ok(changes)) if after > LogIndex::default() => {
+            Ok(Ok(changes)) if position > LogIndex::default() => {
                 let range = keys.range_in_store(range);
                 let changes = keys.changes_in_store(changes);
                 return actor.observe(Observation::Watched(Watched {
                     watch: watch_id,
                     range,
-                    after,
+                    after: position,
                     changes,
                 }));
             }

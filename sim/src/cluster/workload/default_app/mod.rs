@@ -97,7 +97,7 @@ impl Application for DefaultApp {
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Self::Machine> {
-        let (mut stored, settings) = match (self.in_memory(release), self.on_disk) {
+        let (mut stored_machine, settings) = match (self.in_memory(release), self.on_disk) {
             (Binary::LedgerRelease1(_), Some(settings)) => {
                 (Stored::open(LedgerOnDisk::<1>::open(disk.clone(), settings)?)?, settings)
             }
@@ -108,10 +108,11 @@ impl Application for DefaultApp {
         };
         if settings.capacity > 0 {
             disk.set_capacity(settings.capacity);
-            stored = stored.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
+            stored_machine = stored_machine.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
         }
-        let machine_with_map =
-            WithMap::new(stored.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate));
+        let machine_with_map = WithMap::new(
+            stored_machine.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate),
+        );
         let first_ledger_version = if self.program == Program::MapUpgrade { 2 } else { 1 };
         Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(first_ledger_version))))
     }
@@ -147,7 +148,7 @@ impl Application for DefaultApp {
         }
     }
 
-    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
+    fn call(&self, last_seen_values: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
         let value = self.random_value(ticket, rng);
         let shared_key = Bytes::from(format!("shared {}", rng.below(self.shared_keys)));
         let private_key = Bytes::from(format!("own {}", ticket.client));
@@ -174,14 +175,14 @@ impl Application for DefaultApp {
             6 => Command::Get { key: shared_key },
             7..=9 => return Call::Query(shared_key),
             _ => {
-                let expected = memory.get(&shared_key).cloned();
+                let expected = last_seen_values.get(&shared_key).cloned();
                 Command::CompareAndSet { key: shared_key, expected, value }
             }
         };
         Call::Command(command.encode())
     }
 
-    fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
+    fn told(&self, last_seen_values: &mut Self::Memory, call: &Call, answer: &[u8]) {
         let Some(command) = as_command(call) else { return };
         let Ok(answer) = Answer::decode(answer) else { return };
         let (key, current_value) = match (command, answer) {
@@ -190,13 +191,13 @@ impl Application for DefaultApp {
             }
             (
                 Command::Get { key } | Command::CompareAndSet { key, .. },
-                Answer::Value(found) | Answer::Conflict(found),
-            ) => (key, found),
+                Answer::Value(found_value) | Answer::Conflict(found_value),
+            ) => (key, found_value),
             (_, _) => return,
         };
         match current_value {
-            Some(value) => memory.insert(key, value),
-            None => memory.remove(&key),
+            Some(value) => last_seen_values.insert(key, value),
+            None => last_seen_values.remove(&key),
         };
     }
 

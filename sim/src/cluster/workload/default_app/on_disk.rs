@@ -65,7 +65,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     pub(super) fn open(disk: Device, settings: OnDisk) -> DatabaseResult<Self> {
         disk.evict_cache();
         let database = redb::Builder::new().create_with_backend(disk.clone())?;
-        let mut ledger = LedgerOnDisk {
+        let mut store = LedgerOnDisk {
             open_transaction: None,
             database,
             disk,
@@ -74,10 +74,10 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             ledger: None,
             dirty_version: None,
         };
-        ledger.transaction()?.open_table(ROWS)?;
+        store.transaction()?.open_table(ROWS)?;
         let sync = false;
-        ledger.commit(&[], sync)?;
-        Ok(ledger)
+        store.commit(&[], sync)?;
+        Ok(store)
     }
 
     fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
@@ -103,22 +103,22 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     }
 
     /// Changes the ledger in the open transaction, and audits it.
-    fn change<T>(
+    fn change_ledger<T>(
         &mut self,
         context: &Context,
-        change: impl FnOnce(&mut Typed<Ledger<RELEASE>>) -> T,
+        mutate: impl FnOnce(&mut Typed<Ledger<RELEASE>>) -> T,
     ) -> DatabaseResult<T> {
         // A call on a large database misses the cache, so it can fail on one node only.
         self.disk.read(0, &mut [0])?;
         self.dirty_version = Some(context.version);
         let ledger = self.ledger()?;
-        let result = change(ledger);
+        let result = mutate(ledger);
         ledger.state().audit()?;
         Ok(result)
     }
 
     /// Writes the version and the state to the rows.
-    fn save(&mut self, version: u16) -> DatabaseResult<()> {
+    fn write_ledger_rows(&mut self, version: u16) -> DatabaseResult<()> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
         rows.retain_in(..HOARD_KEY_PREFIX, |_, _| false)?;
@@ -147,7 +147,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         } else if command == DISCARD {
             self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
         }
-        Ok(self.change(context, |ledger| ledger.try_apply(context, command))??)
+        Ok(self.change_ledger(context, |ledger| ledger.try_apply(context, command))??)
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -179,7 +179,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
-        self.change(context, |ledger| ledger.raised(context))
+        self.change_ledger(context, |ledger| ledger.raised(context))
     }
 
     fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
@@ -187,7 +187,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
-        self.change(context, |ledger| ledger.deadline_reached(context))
+        self.change_ledger(context, |ledger| ledger.deadline_reached(context))
     }
 
     fn waits(&mut self, query: &[u8]) -> DatabaseResult<bool> {
@@ -212,7 +212,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
         self.retention.commit(journal)?;
         if let Some(version) = self.dirty_version.take() {
-            self.save(version)?;
+            self.write_ledger_rows(version)?;
         }
         let mut transaction = self.take_transaction()?;
         let mut journal_table = transaction.open_table(JOURNAL)?;

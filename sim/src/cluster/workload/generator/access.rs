@@ -33,7 +33,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             actor.require(!is_seen, is_seen);
         }
         3 | 4 if actor.shape().uses_transactions() => {
-            let start_index = actor.moment().commit_index;
+            let start_index = actor.progress().commit_index;
             let sessions =
                 caller.check_privileged(actor.call(client.sessions(SessionSelector::All)).await)?;
             if let Some(id) = actor.pick(&sessions).map(|session| session.id) {
@@ -73,13 +73,13 @@ fn claim_sessions(actor: &Actor, start_index: LogIndex, sessions: &[SessionStatu
     });
 }
 
-async fn change_policy(caller: &Caller, name: Principal) -> CallResult {
+async fn change_policy(caller: &Caller, principal: Principal) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let grant = Grant::new(Access::Read, Resource::Key, actor.pick(["a/", "b/"])?);
     let grants = vec![grant.clone()];
-    let revocation = Revocation::Name(name);
+    let revocation = Revocation::Name(principal);
     let window = actor.linearization_window();
-    let kind = actor.pick([
+    let change_kind = actor.pick([
         PolicyChange::Restrict,
         PolicyChange::Grant,
         PolicyChange::Withdraw,
@@ -88,20 +88,20 @@ async fn change_policy(caller: &Caller, name: Principal) -> CallResult {
         PolicyChange::Reinstate,
     ])?;
     let change = async {
-        match kind {
-            PolicyChange::Restrict => client.restrict(name, grants).await,
-            PolicyChange::Grant => client.grant(name, grants).await,
-            PolicyChange::Withdraw => client.withdraw(name, grants).await,
-            PolicyChange::Unrestrict => client.unrestrict(name).await,
+        match change_kind {
+            PolicyChange::Restrict => client.restrict(principal, grants).await,
+            PolicyChange::Grant => client.grant(principal, grants).await,
+            PolicyChange::Withdraw => client.withdraw(principal, grants).await,
+            PolicyChange::Unrestrict => client.unrestrict(principal).await,
             PolicyChange::Revoke => client.revoke(revocation).await,
             PolicyChange::Reinstate => client.reinstate(revocation).await,
         }
     };
     caller.check_privileged(actor.call(change).await)?;
-    actor.claim(window, kind, move |kind, state| {
-        let grants = state.policy.grants_of(&name);
+    actor.claim(window, change_kind, move |change_kind, state| {
+        let grants = state.policy.grants_of(&principal);
         let is_revoked = state.policy.revocations().any(|revoked| *revoked == revocation);
-        Some(match kind {
+        Some(match change_kind {
             PolicyChange::Restrict => grants == Some(core::slice::from_ref(&grant)),
             PolicyChange::Grant => grants.is_some_and(|grants| grants.contains(&grant)),
             PolicyChange::Withdraw => grants.is_some_and(|grants| !grants.contains(&grant)),

@@ -63,7 +63,7 @@ impl Caller {
 
     pub(super) async fn manager(&mut self) -> Option<Arc<PartitionManager>> {
         if self.manager.is_none() {
-            self.manager_index_min = self.actor.moment().commit_index;
+            self.manager_index_min = self.actor.progress().commit_index;
             let settings = PartitionSettings {
                 virtual_nodes: self.actor.pick([1, 16, 128])?,
                 ..PartitionSettings::default()

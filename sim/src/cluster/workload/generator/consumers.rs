@@ -80,7 +80,7 @@ impl Consumers {
                 checked_consumer.seek_partition = Some(position.partition());
             }
             (2, _) => checked_consumer.offsets(actor).await?,
-            (3, Some(position)) => checked_consumer.search(actor, &manager, position.offset()).await,
+            (3, Some(position)) => checked_consumer.check_search(actor, &manager, position.offset()).await,
             (4, Some(position)) => checked_consumer.delete(actor, &manager, &topic, &position).await,
             (5 | 6, Some(position)) => checked_consumer.read_batches(actor, &position).await?,
             (_, _) => checked_consumer.read(actor).await,
@@ -108,14 +108,18 @@ impl CheckedConsumer {
         let request = self.consumer.next_batches(actor.random_millis(0, 200));
         let batches = actor.call_with(self.needs.clone(), request).await.ok()?;
         let end = batches.last()?.end();
-        let from = self.expected_offset.unwrap_or(batches[0].first);
+        let expected_start = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end);
         actor.require(self.consumer.is_checked(), &batches);
         for batch in &batches {
             self.batch_boundaries
                 .extend([batch.first, batch.end()].map(|offset| (position.partition(), offset)));
         }
-        actor.report_response(ClientResponse::Read { partition: position.partition(), from, batches });
+        actor.report_response(ClientResponse::Read {
+            partition: position.partition(),
+            from: expected_start,
+            batches,
+        });
         Some(())
     }
 
@@ -138,40 +142,49 @@ impl CheckedConsumer {
             return;
         };
         self.committed_sample = None;
-        let before =
+        let delete_before =
             if actor.one_in(2) { deletable_end } else { Offset::new(actor.below(deletable_end.value() + 1)) };
-        actor.report_response(ClientResponse::MayDelete { partition: position.partition(), before });
+        actor.report_response(ClientResponse::MayDelete {
+            partition: position.partition(),
+            before: delete_before,
+        });
         let delete_result = if actor.one_in(2) {
-            let result = actor.call_with(self.needs.clone(), self.consumer.delete_before(before)).await;
+            let result =
+                actor.call_with(self.needs.clone(), self.consumer.delete_before(delete_before)).await;
             if result.is_ok() {
                 self.check_topic(actor);
             }
             result
         } else {
-            actor.call_with(self.needs.clone(), manager.delete_records(topic, &position.before(before))).await
+            actor
+                .call_with(self.needs.clone(), manager.delete_records(topic, &position.before(delete_before)))
+                .await
         };
-        if let Ok(start) = delete_result {
-            actor.report_response(ClientResponse::Trimmed { partition: position.partition(), start });
-            self.claim_deleted(actor, position.partition(), before, start);
+        if let Ok(log_start) = delete_result {
+            actor.report_response(ClientResponse::Trimmed {
+                partition: position.partition(),
+                start: log_start,
+            });
+            self.claim_deleted(actor, position.partition(), delete_before, log_start);
             actor.hit(Mark::RecordsDeleted);
         }
     }
 
     /// Claims that a deletion has left no whole batch before its offset. After an unclean election, the batches may be others.
-    fn claim_deleted(&self, actor: &Actor, partition: PartitionId, before: Offset, start: Offset) {
+    fn claim_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
         let mut earlier_boundaries =
-            self.batch_boundaries.range((partition, Offset::default())..=(partition, before));
+            self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
         let Some(&(_, boundary)) = earlier_boundaries.next_back() else { return };
-        actor.claim(When::ANY_SO_FAR, (partition, start, boundary), move |_, state| {
-            let loss = Delta::MayHaveLost(partition);
+        actor.claim(When::ANY_SO_FAR, (partition, log_start, boundary), move |_, state| {
+            let possible_loss = Delta::MayHaveLost(partition);
             let is_unclean_election =
-                state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&loss));
-            Some(boundary <= start || is_unclean_election)
+                state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(&possible_loss));
+            Some(boundary <= log_start || is_unclean_election)
         });
     }
 
     /// Searches for the timestamp of a record that was read, or for an offset before `end`.
-    async fn search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
+    async fn check_search(&mut self, actor: &Actor, manager: &PartitionManager, end: Offset) {
         if let Some(SampledRecord { partition, offset, time }) = self.sampled_record
             && has_fencing(actor, manager)
             && actor.one_in(2)
@@ -279,8 +292,8 @@ impl CheckedConsumer {
                     }
                     Some(Discontinuity::Differs { .. }) => {
                         // An offset that was sought in a topic which has been replaced since says nothing about this one.
-                        let sought_in = self.seek_partition.take();
-                        if sought_in.is_none_or(|sought_partition| sought_partition == partition) {
+                        let seek_partition = self.seek_partition.take();
+                        if seek_partition.is_none_or(|sought_partition| sought_partition == partition) {
                             actor.report_response(ClientResponse::Diverged(partition));
                         }
                     }

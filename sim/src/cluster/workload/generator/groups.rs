@@ -24,22 +24,22 @@ const GENERATOR_GROUP: &str = "spare/group";
 pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let manager = caller.manager().await?;
     let Caller { actor, client, .. } = &*caller;
-    let name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
-    let group = GroupPositions::new(Arc::clone(&manager), name, FIRST_TOPIC);
+    let group_name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
+    let group = GroupPositions::new(Arc::clone(&manager), group_name, FIRST_TOPIC);
     let window = actor.linearization_window();
     // The group of the other programs is only read.
-    let choice_count = if name == GENERATOR_GROUP { 8 } else { 3 };
+    let choice_count = if group_name == GENERATOR_GROUP { 8 } else { 3 };
     match actor.below(choice_count) {
         0 => {
             let committed = actor.call(group.committed()).await.ok()?;
             actor.claim(window, committed, move |committed, state| {
-                Some(stored_positions(state, name)? == *committed)
+                Some(stored_positions(state, group_name)? == *committed)
             });
         }
         1 => {
             let members = actor.call(GroupPositions::members(&group)).await.ok()?;
             actor.claim(window, members, move |members, state| {
-                let keys = GroupKeys::new(name, FIRST_TOPIC);
+                let keys = GroupKeys::new(group_name, FIRST_TOPIC);
                 let entries = state.entries(&keys.members())?;
                 let expected_members = entries.iter().flat_map(|(_, entry)| keys.decode_member(&entry.value));
                 Some(expected_members.eq(members.iter().cloned()))
@@ -48,9 +48,11 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         2 => {
             let groups = actor.call(GroupPositions::list(client)).await.ok()?;
             actor.claim(window, groups, move |groups, state| {
-                let listed_count =
-                    groups.iter().filter(|(group, topic)| group == name && topic == FIRST_TOPIC).count();
-                let expected_count = if stored_positions(state, name)?.is_empty() { 0 } else { 1 };
+                let listed_count = groups
+                    .iter()
+                    .filter(|(group, topic)| group == group_name && topic == FIRST_TOPIC)
+                    .count();
+                let expected_count = if stored_positions(state, group_name)?.is_empty() { 0 } else { 1 };
                 Some(listed_count == expected_count)
             });
         }

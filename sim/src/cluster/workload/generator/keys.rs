@@ -84,9 +84,9 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
                 actor.claim(window, actual_value, move |actual_value, state| {
                     state.has_value(&key, actual_value.as_ref())
                 });
-            } else if let Ok(at) = &write_result {
+            } else if let Ok(position) = &write_result {
                 let key = key.clone();
-                let previous_state = When::At(LogIndex::new(at.index.value() - 1));
+                let previous_state = When::At(LogIndex::new(position.index.value() - 1));
                 actor.claim(previous_state, expected, move |expected, state| {
                     state.has_value(&key, expected.as_ref())
                 });
@@ -95,7 +95,7 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
         }
     };
     let when = match &write_result {
-        Ok(at) => When::At(at.index),
+        Ok(position) => When::At(position.index),
         Err(error) if caller.may_have_written(error) => return None,
         Err(_) => When::Never,
     };
@@ -110,23 +110,23 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
     let lock_request = actor.call(Client::lock(client, LOCK_NAME, random_lifetime(actor)));
     let guard = actor.until_phase(Phase::WorkOver, lock_request).await?.ok()?;
-    let token = guard.token();
+    let fencing_token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
-    actor.claim(window, token, |token, state| {
+    actor.claim(window, fencing_token, |fencing_token, state| {
         Some(
             queue_entries(state, Queue::Lock, LOCK_NAME)?
                 .first()
-                .is_some_and(|first| first.created.value() == *token),
+                .is_some_and(|first| first.created.value() == *fencing_token),
         )
     });
     let window = actor.linearization_window();
     if actor.one_in(2) {
         actor.call(guard.release()).await.ok()?;
-        actor.claim(window, token, |token, state| {
+        actor.claim(window, fencing_token, |fencing_token, state| {
             Some(
                 queue_entries(state, Queue::Lock, LOCK_NAME)?
                     .iter()
-                    .all(|entry| entry.created.value() != *token),
+                    .all(|entry| entry.created.value() != *fencing_token),
             )
         });
     } else {

@@ -144,7 +144,7 @@ async fn await_alarm(actor: &Actor, ledger: &TypedClient<'_, Ledger<2>>) -> Call
         return None;
     }
     let query = Query::NextAlarm(next_deadline);
-    let began_ns = actor.moment().now_ns;
+    let began_ns = actor.progress().now_ns;
     let window = actor.linearization_window();
     let watch = timeout(
         Duration::from_millis(ALARM_DELAY_MS_MAX) + actor.timeout(),

@@ -122,10 +122,10 @@ async fn change_metadata(
 fn operator_only_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let (node, record) = actor.pick(metadata.nodes())?;
     let epoch = record.epoch;
-    let seen = record.changed;
+    let last_change = record.changed;
     Some(match actor.below(2) {
-        0 => Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
-        _ => Command::SetShare { node, seen, weight: 2, rack: None },
+        0 => Command::FenceNode { node, epoch, seen: last_change, reason: FenceReason::Operator },
+        _ => Command::SetShare { node, seen: last_change, weight: 2, rack: None },
     })
 }
 
@@ -155,8 +155,8 @@ fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
 async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
     // A megabyte would block a slow link for seconds.
     let has_unlimited_links = actor.shape().link_kbits == 0;
-    let is_sent = actor.one_in(2) && has_unlimited_links;
-    let size_factor = if is_sent { 1 } else { 8 };
+    let reaches_node = actor.one_in(2) && has_unlimited_links;
+    let size_factor = if reaches_node { 1 } else { 8 };
     let length = Limits::default().command_bytes_max * size_factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
     Some(Attempt::new(format!("a command of {length} bytes"), result.is_ok()))

@@ -130,12 +130,12 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
         let mut caller = Caller::new(actor.clone(), is_operator, shared_manager);
         while !actor.is_work_over() {
             let subject = *actor.pick(&subjects).expect("each role has a subject");
-            let call = call(subject, &mut caller, &mut consumers);
+            let pending_call = call(subject, &mut caller, &mut consumers);
             if actor.injects_fault_one_in(20) {
                 // The call is abandoned, and may still take effect.
-                _ = timeout(actor.random_millis(1, 50), call).await;
+                _ = timeout(actor.random_millis(1, 50), pending_call).await;
             } else {
-                call.await;
+                pending_call.await;
             }
             if matches!(role, Role::Explorer { .. }) && actor.injects_fault_one_in(30) {
                 caller.reconnect();

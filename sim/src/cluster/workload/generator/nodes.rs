@@ -65,7 +65,7 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }
         2 | 3 => {
-            let log_end = actor.moment().last_index.next().value();
+            let log_end = actor.progress().last_index.next().value();
             // Reads near the end of the log, or anywhere in it.
             let distance_max = actor.pick([50, log_end + 1])?;
             let from = LogIndex::new(log_end.saturating_sub(actor.below(distance_max)));

@@ -11,7 +11,7 @@ use rivven_cluster::partition::metadata::{Command, Metadata, NodeState, Recovery
 use rivven_cluster::primitives::{lock, to_usize};
 use tokio::time::Instant;
 
-use super::reads::look_up;
+use super::reads::check_partition_lookup;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES};
 use crate::cluster::checkers::{State, When};
@@ -41,7 +41,7 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
             let first_new_partition = first_new_partition(manager, &command);
             propose(caller, command).await?;
             if let Some((name, partition_number)) = first_new_partition {
-                look_up(actor, manager, name, partition_number).await?;
+                check_partition_lookup(actor, manager, name, partition_number).await?;
             }
         }
         Command::CreateTopic { spec, assignments } => {
@@ -51,10 +51,11 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
             change_replication_factor(actor, manager, topic).await?;
         }
         Command::ConfigureTopic { topic, min_in_sync, recovery, retention, .. } => {
-            configure(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention }).await?;
+            configure_topic(caller, manager, topic, TopicChanges { min_in_sync, recovery, retention })
+                .await?;
         }
-        Command::AddPartitions { topic, .. } => extend(actor, manager, topic).await?,
-        Command::DeleteTopic { topic } => delete(actor, manager, topic).await?,
+        Command::AddPartitions { topic, .. } => add_partitions(actor, manager, topic).await?,
+        Command::DeleteTopic { topic } => delete_topic(actor, manager, topic).await?,
         Command::SetDraining { node, is_draining, .. } => {
             actor.call(manager.set_draining(node, is_draining)).await.ok()?;
             actor.claim(window, node, move |node, state| {
@@ -62,15 +63,25 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
             });
         }
         Command::SubmitPlan { .. } => {
-            let Ok(Some(plan)) = actor.call(manager.start_plan()).await else { return None };
-            actor.claim(window, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_complete))
+            let Ok(Some(plan_id)) = actor.call(manager.start_plan()).await else { return None };
+            actor.claim(window, plan_id, |plan_id, state| {
+                Some(
+                    state
+                        .metadata
+                        .plan()
+                        .is_some_and(|current_plan| current_plan.id == *plan_id && current_plan.is_complete),
+                )
             });
         }
         Command::CancelPlan { .. } => {
-            let plan = actor.call(manager.cancel_plan()).await.ok()?;
-            actor.claim(window, plan, |plan, state| {
-                Some(state.metadata.plan().is_some_and(|active| active.id == *plan && active.is_cancelled))
+            let plan_id = actor.call(manager.cancel_plan()).await.ok()?;
+            actor.claim(window, plan_id, |plan_id, state| {
+                Some(
+                    state
+                        .metadata
+                        .plan()
+                        .is_some_and(|current_plan| current_plan.id == *plan_id && current_plan.is_cancelled),
+                )
             });
         }
         Command::SetFeatureLevel { from, to } => {
@@ -95,26 +106,21 @@ fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<
 
 async fn propose(caller: &Caller, command: Command) -> CallResult {
     let Caller { actor, client, .. } = caller;
-    let commit_index = actor.moment().commit_index;
-    let ordered = actor.call(client.propose_metadata(command.clone())).await.ok()?;
-    if let Err(refusal) = ordered.answer.clone() {
-        actor.claim(When::Since(ordered.at.index), refusal, move |refusal, state| {
+    let commit_index_before = actor.progress().commit_index;
+    let receipt = actor.call(client.propose_metadata(command.clone())).await.ok()?;
+    if let Err(refusal) = receipt.answer.clone() {
+        actor.claim(When::Since(receipt.at.index), refusal, move |refusal, state| {
             let is_refused_in_log = state
                 .ordered
                 .as_ref()
-                .is_some_and(|ordered| ordered.command == command && ordered.answer.as_ref() == Err(refusal));
+                .is_some_and(|entry| entry.command == command && entry.answer.as_ref() == Err(refusal));
             Some(is_refused_in_log || is_refused_without_entry(&command, refusal, state))
         });
         return None;
     }
-    actor.require(commit_index < ordered.at.index, &ordered);
-    actor.claim(When::At(ordered.at.index), ordered.answer, move |answer, state| {
-        Some(
-            state
-                .ordered
-                .as_ref()
-                .is_some_and(|ordered| ordered.command == command && ordered.answer == *answer),
-        )
+    actor.require(commit_index_before < receipt.at.index, &receipt);
+    actor.claim(When::At(receipt.at.index), receipt.answer, move |answer, state| {
+        Some(state.ordered.as_ref().is_some_and(|entry| entry.command == command && entry.answer == *answer))
     });
     Some(())
 }
@@ -175,7 +181,7 @@ async fn create_topic(
             Err(PartitionError::TopicDiffers { .. } | PartitionError::Refused(Refusal::TopicExists(_))) => {
                 existing_topic.is_some() && !is_as_requested
             }
-            Err(error) => lacks_nodes(error, spec.replicas, state),
+            Err(error) => is_justified_placement_error(error, spec.replicas, state),
         })
     });
     Some(())
@@ -187,21 +193,21 @@ fn effective_spec(spec: &TopicSpec) -> TopicSpec {
     TopicSpec { recovery, ..spec.clone() }
 }
 
-async fn configure(
+async fn configure_topic(
     caller: &mut Caller,
     manager: &PartitionManager,
     id: TopicId,
     mut changes: TopicChanges,
 ) -> CallResult {
     let actor = &caller.actor.clone();
-    let (name, version) = manager
+    let (name, seen_version) = manager
         .with_metadata(|metadata| metadata.topic(id).map(|topic| (topic.spec.name.clone(), topic.version)))?;
     // A unique retention identifies the effect of this call.
     let unique_retention = Some(caller.next_unique_number());
     if let Some(retention) = &mut changes.retention {
         retention.seconds = retention.seconds.or(unique_retention);
     }
-    let commit_index = actor.moment().commit_index;
+    let commit_index_before = actor.progress().commit_index;
     let started_at = Instant::now();
     let result = actor.call(manager.configure_topic(&name, changes)).await;
     if let Err(PartitionError::Client(error)) = result {
@@ -209,9 +215,9 @@ async fn configure(
     }
     // Unless that takes too long, the manager reads its own writes.
     if result.is_ok() && started_at.elapsed() < actor.timeout() {
-        caller.manager_index_min = commit_index;
+        caller.manager_index_min = commit_index_before;
     }
-    actor.claim(When::Since(commit_index), result, move |result, state| {
+    actor.claim(When::Since(commit_index_before), result, move |result, state| {
         let Some((current_id, topic)) = state.topics.named(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
@@ -222,7 +228,7 @@ async fn configure(
                     && changes.retention.is_none_or(|requested| requested == topic.spec.retention)
             }
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, version) != (current_id, *current)
+                topic.version == *current && (id, seen_version) != (current_id, *current)
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
                 changes.min_in_sync > Some(topic.spec.replicas)
@@ -236,7 +242,7 @@ async fn configure(
 async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = topic_name(manager, id)?;
     let replicas = actor.pick(1..=u16::try_from(REPLICAS_MAX).ok()?)?;
-    let version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
+    let seen_version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
     actor.claim(window, result, move |result, state| {
@@ -246,7 +252,7 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
         Some(match result {
             Ok(()) => topic.spec.replicas == replicas,
             Err(PartitionError::Refused(Refusal::TopicVersionStale { current })) => {
-                topic.version == *current && (id, version) != (current_id, *current)
+                topic.version == *current && (id, seen_version) != (current_id, *current)
             }
             Err(PartitionError::Refused(Refusal::FactorBelowMinInSync { .. })) => {
                 replicas < topic.spec.min_in_sync
@@ -264,7 +270,7 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
     Some(())
 }
 
-async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
+async fn delete_topic(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = topic_name(manager, id)?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.delete_topic(&name)).await?;
@@ -275,7 +281,7 @@ async fn delete(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallR
     Some(())
 }
 
-async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
+async fn add_partitions(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallResult {
     let name = topic_name(manager, id)?;
     let added_count = actor.pick([1, 1, 1, 2])?;
     let window = actor.linearization_window();
@@ -289,13 +295,13 @@ async fn extend(actor: &Actor, manager: &PartitionManager, id: TopicId) -> CallR
         let mut seen_partition_counts = lock(&seen_partition_counts);
         seen_partition_counts.insert(topic.partitions);
         Some(match result {
-            Ok(()) => seen_partition_counts
-                .iter()
-                .any(|size| seen_partition_counts.contains(&(size + to_usize(added_count)))),
+            Ok(()) => seen_partition_counts.iter().any(|partition_count| {
+                seen_partition_counts.contains(&(partition_count + to_usize(added_count)))
+            }),
             Err(PartitionError::Refused(Refusal::PartitionCountStale { current })) => {
                 seen_partition_counts.len() > 1 && seen_partition_counts.contains(&to_usize(*current))
             }
-            Err(error) => lacks_nodes(error, topic.spec.replicas, state),
+            Err(error) => is_justified_placement_error(error, topic.spec.replicas, state),
         })
     });
     Some(())
@@ -337,7 +343,7 @@ fn claim_no_effect(
 }
 
 /// Checks that an error is about the nodes for new replicas, and that a state justifies it.
-fn lacks_nodes(error: &PartitionError, replicas: u16, state: &State) -> bool {
+fn is_justified_placement_error(error: &PartitionError, replicas: u16, state: &State) -> bool {
     let mut active_nodes = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     if let PartitionError::Refused(Refusal::NodeIsNotActive(node) | Refusal::NodeUnknown(node)) = error {
         let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS;

@@ -30,7 +30,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
             let node_count = to_usize(actor.below(actor.shape().nodes + 2));
             timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
             actor.claim(cache_window, node_count, |node_count, state| {
-                Some(active_nodes(state).len() >= *node_count)
+                Some(active_node_names(state).len() >= *node_count)
             });
         }
         5 => {
@@ -42,9 +42,9 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
                 Some(state.ordered.as_ref().is_some_and(|ordered| ordered.deltas.contains(delta)))
             });
         }
-        variant => {
+        roll => {
             let node = node_id(1 + actor.below(actor.shape().nodes + 1));
-            let explanation = match variant {
+            let explanation = match roll {
                 6 => actor.call(PartitionManager::explain(manager, node)).await.ok()?,
                 _ => actor.call(Client::explain(client, node)).await.ok()?,
             };
@@ -79,21 +79,21 @@ async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
             .moves
             .iter()
             .filter(|listed_move| matches!(listed_move.progress, MoveProgress::Copying { .. }));
-        let listed_count = list.moves.iter().filter(|listed_move| is_running(listed_move)).count();
+        let listed_running_count = list.moves.iter().filter(|listed_move| is_running(listed_move)).count();
         let is_truncated = list.omitted > 0;
-        Some(copying_moves.all(is_running) && (listed_count == running_count || is_truncated))
+        Some(copying_moves.all(is_running) && (listed_running_count == running_count || is_truncated))
     });
     Some(())
 }
 
 /// Uses a partition that the manager's copy may lack. It is unknown only if it did not exist at some time during the call.
-pub(super) async fn look_up(
+pub(super) async fn check_partition_lookup(
     actor: &Actor,
     manager: &Arc<PartitionManager>,
-    name: String,
-    number: u32,
+    topic_name: String,
+    partition_number: u32,
 ) -> CallResult {
-    let mut consumer = Consumer::new(Arc::clone(manager), &name, number, StartAt::Earliest);
+    let mut consumer = Consumer::new(Arc::clone(manager), &topic_name, partition_number, StartAt::Earliest);
     let window = actor.linearization_window();
     let Ok(Err(failure)) = timeout(actor.random_millis(50, 300), consumer.offsets()).await else {
         return None;
@@ -105,7 +105,12 @@ pub(super) async fn look_up(
     ) = failure
     {
         actor.claim(window, failure, move |_, state| {
-            Some(state.topics.named(&name).is_none_or(|(_, topic)| topic.partitions <= to_usize(number)))
+            Some(
+                state
+                    .topics
+                    .named(&topic_name)
+                    .is_none_or(|(_, topic)| topic.partitions <= to_usize(partition_number)),
+            )
         });
     }
     Some(())
@@ -113,15 +118,16 @@ pub(super) async fn look_up(
 
 /// Fetches the metadata, and later the commands that bring it up to date.
 async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
-    let commit_index = actor.moment().commit_index;
+    let commit_index = actor.progress().commit_index;
     let (index, mut metadata) = actor.call(client.metadata()).await.ok()?;
     actor.require(commit_index <= index, index);
     claim_metadata(actor, When::At(index), index, metadata.clone());
     actor.sleep_random_millis(0, 500).await;
     let watch = timeout(actor.random_millis(50, 500), actor.call(client.watch_metadata(index)));
     let Ok(Ok(Some(update))) = watch.await else { return None };
-    for (at, command) in &update.commands {
-        let is_replayed = index < *at && matches!(metadata.replay(*at, command), (Ok(_), _));
+    for (command_index, command) in &update.commands {
+        let is_replayed =
+            index < *command_index && matches!(metadata.replay(*command_index, command), (Ok(_), _));
         actor.require(is_replayed, &update);
     }
     claim_metadata(actor, When::At(update.applied.max(index)), update.applied, metadata);
@@ -134,45 +140,53 @@ fn claim_metadata(actor: &Actor, when: When, index: LogIndex, metadata: Metadata
 }
 
 fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
-    let name = format!("topic-{}", actor.below(3));
-    let partition_of_key = manager.partition_for(&name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
-    let partition_count = PartitionManager::partitions(manager, &name).ok();
+    let topic_name = format!("topic-{}", actor.below(3));
+    let partition_of_key =
+        manager.partition_for(&topic_name, RouteBy::Key(&actor.below(100).to_le_bytes())).ok();
+    let partition_count = PartitionManager::partitions(manager, &topic_name).ok();
     let is_consistent = match partition_of_key {
-        Some(number) => partition_count.is_some_and(|partition_count| number < partition_count),
+        Some(partition_number) => {
+            partition_count.is_some_and(|partition_count| partition_number < partition_count)
+        }
         None => partition_count.is_none(),
     };
     actor.require(is_consistent, (partition_of_key, partition_count));
-    let number = actor.pick(0..8)?;
-    actor.claim(cache_window, manager.route(&name, RouteBy::Partition(number)), move |route, state| {
-        let Some((topic, _)) = state.topics.named(&name) else {
-            return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
-        };
-        let id = PartitionId { topic, number };
-        Some(match (route, state.metadata.partition(id)) {
-            (Ok(route), Some(record)) => {
-                (route.partition, Some(route.leader), route.epoch) == (id, record.leader, record.leader_epoch)
-            }
-            (Err(PartitionError::Leaderless(_)), Some(record)) => record.leader.is_none(),
-            (Err(PartitionError::PartitionUnknown { .. }), None) => true,
-            (_, _) => false,
-        })
-    });
+    let partition_number = actor.pick(0..8)?;
+    actor.claim(
+        cache_window,
+        manager.route(&topic_name, RouteBy::Partition(partition_number)),
+        move |route, state| {
+            let Some((topic, _)) = state.topics.named(&topic_name) else {
+                return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
+            };
+            let id = PartitionId { topic, number: partition_number };
+            Some(match (route, state.metadata.partition(id)) {
+                (Ok(route), Some(record)) => {
+                    (route.partition, Some(route.leader), route.epoch)
+                        == (id, record.leader, record.leader_epoch)
+                }
+                (Err(PartitionError::Leaderless(_)), Some(record)) => record.leader.is_none(),
+                (Err(PartitionError::PartitionUnknown { .. }), None) => true,
+                (_, _) => false,
+            })
+        },
+    );
     Some(())
 }
 
 /// Checks that the copy, its ring and its plans all show one state.
 fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
-    let owner =
+    let ring_owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
     let running_plan = manager.progress().map(|(plan, _)| plan);
     let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
     let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
-    actor.claim(cache_window, owner, move |owner, state| {
-        let active_node_names = active_nodes(state);
-        let is_owner_active = match owner {
-            Some(owner) => active_node_names.contains(owner),
-            None => active_node_names.is_empty(),
+    actor.claim(cache_window, ring_owner, move |ring_owner, state| {
+        let active_names = active_node_names(state);
+        let is_owner_active = match ring_owner {
+            Some(ring_owner) => active_names.contains(ring_owner),
+            None => active_names.is_empty(),
         };
         let are_changes_valid = changes
             .iter()
@@ -183,7 +197,7 @@ fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -
     Some(())
 }
 
-fn active_nodes(state: &State) -> Vec<String> {
+fn active_node_names(state: &State) -> Vec<String> {
     let active = state.metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
     active.map(|(node, _)| node.to_string()).collect()
 }
