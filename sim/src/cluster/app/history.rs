@@ -21,7 +21,7 @@ pub struct Operation {
     pub call: Call,
     /// Time when the client first sent it.
     pub called: u64,
-    /// Time when the client learned the outcome.
+    /// Time when the client learned the outcome; `None` while it is waiting.
     pub returned: Option<u64>,
     /// Outcome, as far as the client knows.
     pub outcome: Outcome,
@@ -153,8 +153,9 @@ impl Line {
             Outcome::Failed { .. } => (None, None, "fail"),
             Outcome::Unknown => (None, None, "unknown"),
         };
-        let call = app.register(&operation.call, answer.map(|answer| &answer[..]));
-        let OperationFields { op, key, value, result } = match call {
+        // The application describes a call as an operation on a register if it can.
+        let register_call = app.register(&operation.call, answer.map(|answer| &answer[..]));
+        let OperationFields { op, key, value, result } = match register_call {
             Some(register_call) => register_fields(register_call),
             None => hex_fields(operation, answer),
         };
@@ -185,6 +186,7 @@ fn register_fields(register_call: RegisterCall) -> OperationFields {
     let key = register_call.key;
     match register_call.action {
         RegisterAction::Read { found } => {
+            // The result is null both if the read has no answer and if the key is absent.
             OperationFields { op: "read", key, value: Null, result: found.flatten().into() }
         }
         RegisterAction::Write { value } => {

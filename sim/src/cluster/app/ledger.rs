@@ -33,11 +33,12 @@ pub struct Ledger<const RELEASE: u16> {
     balances: SharedMap<String, u64>,
     /// Sum of all deposits.
     deposited: u64,
+    /// Whether the defect is active that makes snapshots undecodable.
     encoding: Encoding,
     /// Sum of all fees, and of the balances of closed accounts.
     fees: u64,
     alarms: Alarms,
-    /// A value that no result depends on.
+    /// A value that no result depends on. A fault changes it on one node, so that only the states differ.
     unobserved_value: u64,
     /// A cache of `deposited` that belongs to the process. A state that was only loaded has none.
     #[serde(skip)]
@@ -70,7 +71,7 @@ pub enum Encoding {
     Repaired,
 }
 
-/// A command. Its result is the balance of the first account that it names.
+/// A command. Its result is the balance of the first account that it names, or 0 if it names none.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
     /// Adds an amount to an account.
@@ -92,11 +93,12 @@ pub enum Command {
 pub enum Query {
     /// Returns the balance of an account.
     Balance(String),
-    /// Returns the sum of all deposits, and waits until it differs from this one.
+    /// Returns the sum of all deposits. As a watch, it waits until the sum differs from the argument.
     Deposited(u64),
     /// Panics.
     Poison,
-    /// Returns the deadline of the next alarm in milliseconds, or 0, and waits until it differs from this one.
+    /// Returns the deadline of the next alarm in milliseconds, or 0 if there is none. As a watch, it waits until the
+    /// deadline differs from the argument.
     NextAlarm(u64),
 }
 
@@ -165,6 +167,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         Rules::new("ledger", 1..=RELEASE).formerly(KeyValue::NAME)
     }
 
+    /// Returns the lowest version that can apply a command.
     fn needs(command: &Command) -> u16 {
         if matches!(command, Command::Close(_) | Command::Alarm(_) | Command::Scribble(_)) { 2 } else { 1 }
     }
@@ -234,6 +237,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn is_long_query(query: &Query) -> bool {
+        // An arbitrary third of the accounts exercises long queries.
         matches!(query, Query::Balance(account) if account.ends_with(['0', '1']))
     }
 
@@ -250,6 +254,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn restored(&mut self, previous: &mut Self) {
+        // The cache is rebuilt only if `previous` has one. The audit then fails if `previous` is a merely loaded state.
         self.cached_deposited = previous.cached_deposited.is_some().then_some(self.deposited);
     }
 

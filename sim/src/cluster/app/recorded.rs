@@ -22,17 +22,18 @@ use super::ticket::Ticket;
 /// Message with which a state machine fails while a fault lasts.
 pub(crate) const INJECTED_FAULT_MESSAGE: &str = "an injected fault";
 
-/// The faults of a state machine, and the thread that may call it.
+/// The injected faults of a state machine, where it runs, and what the checkers need to know about its calls.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Condition {
-    /// Whether it fails at the [`poison`].
+    /// Whether it fails when it applies the [`poison`] command.
     pub(crate) is_poisoned: bool,
+    /// Whether it rejects every snapshot.
     pub(crate) fails_to_restore: bool,
     /// Whether it runs off the node's task.
     pub(crate) is_offloaded: bool,
-    /// Whether the node's task is running.
+    /// Whether calls currently come from the node's task, and not from the executor.
     pub(crate) is_on_task: bool,
-    /// The first call that the node's task has made, although it must leave it to the executor.
+    /// Source location of the first call from the node's task while the state machine is offloaded, which is a violation.
     blocking_call_location: Option<&'static Location<'static>>,
     /// Whether it has restored a snapshot since the checkers last asked.
     has_restored: bool,
@@ -50,20 +51,22 @@ pub struct Recorded<M> {
     machine: M,
     /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
+    /// Ended sessions that the checkers have not taken yet. It stays empty if recording is off.
     ended_sessions: RefCell<Vec<SessionEnd>>,
-    /// All calls that have changed it, if the checkers compare databases with them.
+    /// The calls that have changed the state, which the checkers replay to verify a database. `None` if they verify none.
     changes: Option<RefCell<Vec<(Context, Change)>>>,
-    /// Number of wrong results for the [`divergence_probe`], once the fault `divergence` has begun.
+    /// Number of wrong results for the [`divergence_probe`], or `None` while there is no fault `divergence`.
     wrong_result_count: Cell<Option<u64>>,
-    /// Whether it behaves like a state machine that leaves the methods for speed and size to their defaults.
+    /// Whether it behaves like a state machine that does not override optional methods such as `freeze` and `grows`.
     has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
+    /// Checks how the node encodes the state at the log indexes where the nodes compare their states.
     comparison_marks: Cell<ComparisonMarks>,
     condition: Cell<Condition>,
     /// Command that is applied in addition to the [`divergence_probe`], instead of a wrong result.
     silent_command: RefCell<Option<Bytes>>,
-    /// Limits that are lowered for a part of the run only.
+    /// The knobs that apply at each log index, if they change during the run.
     limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
@@ -89,14 +92,18 @@ pub struct Executed {
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Command(Bytes),
+    /// The session with this ID has ended.
     SessionEnd(LogIndex),
+    /// The version of the state machine was raised.
     Raise,
+    /// The state machine's deadline was reached.
     Timer,
+    /// The cluster continues after a forced recovery.
     Recovery,
 }
 
 impl Change {
-    /// Makes the call.
+    /// Replays the call on another state machine.
     pub(crate) fn make(&self, context: &Context, machine: &mut impl StateMachine) {
         match self {
             Change::Command(command) => drop(machine.try_apply(context, command)),
@@ -158,9 +165,11 @@ impl<M> Recorded<M> {
         }
     }
 
-    /// Sets whether it leaves the methods for speed and size to their defaults. A state on disk needs its own.
+    /// Sets whether it uses the defaults of the optional methods. That never applies to a state on disk.
     pub(crate) fn with_default_methods(self, are_default: bool) -> Recorded<M> {
-        Recorded { has_default_methods: are_default && self.changes.is_none(), ..self }
+        // Changes are recorded only for a state on disk.
+        let is_in_memory = self.changes.is_none();
+        Recorded { has_default_methods: are_default && is_in_memory, ..self }
     }
 
     /// Passes all commands on unchanged, because they come from an application that knows no tickets.
@@ -173,6 +182,7 @@ impl<M> Recorded<M> {
         Recorded { limits: Some(limits), ..self }
     }
 
+    /// Puts the knobs for an entry into effect until the result is dropped.
     fn enter_limits(&self, context: &Context) -> Option<Scope> {
         self.limits.as_ref().map(|limits| lock(limits).at(context.index).enter())
     }
@@ -241,7 +251,7 @@ impl<M> Recorded<M> {
         });
     }
 
-    /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
+    /// Ends a step of the node. Returns a description if the node has broken a rule of [`ComparisonMarks`].
     pub(crate) fn end_step(&self) -> Option<&'static str> {
         self.comparison_marks.update(ComparisonMarks::on_leave);
         self.comparison_marks.get().fault
@@ -257,13 +267,13 @@ impl<M> Recorded<M> {
         self.ended_sessions.take()
     }
 
-    /// Begins to return wrong results for the [`divergence_probe`], or to apply a `silent_command` command with it.
+    /// Begins to return wrong results for the [`divergence_probe`], or to apply `silent_command` along with that probe.
     pub(crate) fn diverge(&self, silent_command: Option<Bytes>) {
         self.silent_command.replace(silent_command);
         self.wrong_result_count.set(Some(0));
     }
 
-    /// Returns correct results again. Returns the number of wrong ones.
+    /// Ends the fault `divergence`. Returns how often the state machine has diverged.
     pub(crate) fn converge(&self) -> u64 {
         self.wrong_result_count.take().unwrap_or_default()
     }
@@ -341,7 +351,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        let first_version = 1;
+        self.apply_in(&Context::new(index, first_version), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {

@@ -13,6 +13,10 @@ use crate::kit::runtime::choice::pick;
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 3000;
+/// ID of the first fault that provokes a fetch of the state.
+const FIRST_FETCH_ID: u64 = FIRST_ID + 100;
+/// A size or a rate in bytes that no run reaches.
+const UNLIMITED_BYTES: u64 = 1 << 30;
 /// The faults of the random bursts have IDs below this one.
 const BURST_IDS_END: u64 = 1000;
 /// Capacity of the disk of a database, in bytes.
@@ -31,15 +35,15 @@ pub fn add_database(
     // Only a snapshot in memory can be unreadable.
     let has_unreadable_state = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
     let is_in_memory = has_unreadable_state || shape.has_default_methods || shape.program == Program::Map;
-    // Few runs lose their quorum, and a database makes that much harder.
+    // Recoveries and restores are rare, and much harder with a database, so those runs get one twice as often.
     let chance_in_thirds = if faults.iter().any(is_data_loss) { 2 } else { 1 };
     if !rng.chance(chance_in_thirds, 3) || is_in_memory || shape.is_large() {
         return;
     }
-    let journal_bytes = *pick(rng, &[0, 0, 2000, 1 << 30]);
+    let journal_bytes = *pick(rng, &[0, 0, 2000, UNLIMITED_BYTES]);
     shape.on_disk = Some(OnDisk {
         journal_bytes,
-        transfer_rate: *pick(rng, &[20_000, 1 << 30]),
+        transfer_rate: *pick(rng, &[20_000, UNLIMITED_BYTES]),
         capacity: CAPACITY_BYTES,
         fills: false,
         hides_growth: false,
@@ -91,7 +95,7 @@ pub fn add_scarcity(
     settings.fills = can_fill && rng.chance(1, 5);
     settings.copies_file = !settings.fills && rng.chance(1, 3);
     if settings.fills || settings.copies_file {
-        settings.transfer_rate = 1 << 30;
+        settings.transfer_rate = UNLIMITED_BYTES;
     }
     if settings.fills {
         settings.capacity = SMALL_CAPACITY_BYTES;
@@ -102,12 +106,12 @@ pub fn add_scarcity(
     // The faults that were added after the random bursts need a calm cluster.
     let has_only_bursts = faults.iter().all(|window| window.id < BURST_IDS_END);
     if kind == Kind::Short && settings.journal_bytes == 0 && has_only_bursts {
-        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).stall_fetch();
+        Plan::new(rng, shape, faults).numbered_from(FIRST_FETCH_ID).stall_fetch();
     }
     if let Some(&Window { begins, fault: Fault::Recovery { node } | Fault::Restore { node }, .. }) =
         faults.iter().find(|window| is_data_loss(window))
     {
-        Plan::new(rng, shape, faults).numbered_from(FIRST_ID + 100).provoke_fetch_at(node, begins);
+        Plan::new(rng, shape, faults).numbered_from(FIRST_FETCH_ID).provoke_fetch_at(node, begins);
     }
 }
 
@@ -160,6 +164,7 @@ impl Plan<'_> {
             self.add(at_ms, at_ms + 900, Fault::HandOver { node: leader });
         }
         self.add(begins + 500, reconnects_at, Fault::Isolation { node: fetching_node });
+        // Targets the message at each of the first steps of the fetch.
         for step in 0..3 {
             let targeted_fault =
                 Fault::Strike { transition: Transition::Fetch, step, victim: Victim::Message };

@@ -32,6 +32,10 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 
 /// First ID of these faults, above the IDs of all others.
 const FIRST_ID: u64 = 1001;
+/// The node that bootstraps a cluster with a single initial member.
+const INITIAL_MEMBER: u64 = 1;
+/// Time between the restarts of a node before its backup, in milliseconds.
+const RESTART_INTERVAL_MS: u64 = 500;
 /// Time by which all nodes have joined, in milliseconds.
 pub(super) const ALL_JOINED_BY_MS: u64 = 14_000;
 /// Time without faults in which all joining nodes become voters, in milliseconds.
@@ -45,7 +49,7 @@ const WALL_CLOCK_ERROR_SECONDS_MAX: u64 = 250_000_000;
 
 /// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
 /// needs another one.
-#[expect(clippy::wildcard_enum_match_arm, reason = "what is left of the operations")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "only the reassignments are left")]
 pub fn add_operation(
     variant: u64,
     rng: &mut Stream,
@@ -53,6 +57,7 @@ pub fn add_operation(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
+    // The operations of the table above are consecutive variants of `FaultKind`.
     let is_possible =
         |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
     // A loss of data concerns every feature, so these two get twice as many runs.
@@ -67,8 +72,12 @@ pub fn add_operation(
     match kind {
         FaultKind::Recovery => plan.add_recovery(),
         FaultKind::Restore => plan.add_restore(),
-        FaultKind::FounderEmptied => plan.wipe_initial_member(Fault::FounderEmptied { node: 1 }, world),
-        FaultKind::FounderDamaged => plan.wipe_initial_member(Fault::FounderDamaged { node: 1 }, world),
+        FaultKind::FounderEmptied => {
+            plan.wipe_initial_member(Fault::FounderEmptied { node: INITIAL_MEMBER }, world)
+        }
+        FaultKind::FounderDamaged => {
+            plan.wipe_initial_member(Fault::FounderDamaged { node: INITIAL_MEMBER }, world)
+        }
         FaultKind::SplitBrain => plan.add_split_brain(),
         FaultKind::TwoNames => plan.add_two_names(),
         FaultKind::Relocation => plan.add_relocation(),
@@ -84,6 +93,7 @@ pub(super) struct Plan<'a> {
     pub(super) rng: &'a mut Stream,
     pub(super) shape: &'a mut Shape,
     pub(super) faults: &'a mut Vec<Window>,
+    /// ID of the next fault that is added.
     next_id: u64,
 }
 
@@ -96,6 +106,7 @@ impl<'a> Plan<'a> {
         Plan { next_id, ..self }
     }
 
+    /// Adds a fault. Here and in the other methods, times are in milliseconds from the start of the run.
     pub(super) fn add(&mut self, begins: u64, ends: u64, fault: Fault) {
         self.faults.push(Window { id: self.next_id, begins, ends, fault });
         self.next_id += 1;
@@ -120,7 +131,7 @@ impl<'a> Plan<'a> {
         self.shape.replace_after = 0;
     }
 
-    /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
+    /// Removes the faults that damage or remove a node, and the lasting faults, for an operation that needs all nodes.
     pub(super) fn remove_node_losses(&mut self) {
         let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
@@ -131,7 +142,8 @@ impl<'a> Plan<'a> {
         });
     }
 
-    /// Draws the start of an operation. A short plan begins it within a second.
+    /// Draws the start of an operation, at least 16 s before the faults end. If they end too soon for that, the start is
+    /// within a second of `earliest`.
     fn random_start(&mut self, earliest: u64, latest: u64) -> u64 {
         let latest = latest.min(self.shape.faults_until.saturating_sub(16_000)).max(earliest + 1000);
         self.rng.between(earliest, latest)
@@ -177,10 +189,10 @@ impl<'a> Plan<'a> {
         let node = self.random_node();
         // The node restarts a few times before it is backed up.
         let restart_count = self.rng.below(6);
-        self.remove_faults_in(begins - 500 * (restart_count + 1), begins + 1000);
+        self.remove_faults_in(begins - RESTART_INTERVAL_MS * (restart_count + 1), begins + 1000);
         self.remove_faults_in(ends - 500, ends + 2000);
         for restart_number in 1..=restart_count {
-            let killed_at = begins - 500 * restart_number;
+            let killed_at = begins - RESTART_INTERVAL_MS * restart_number;
             self.add(killed_at, killed_at + 50, Fault::Restart { node });
         }
         self.add(begins, ends, Fault::Restore { node });
@@ -206,16 +218,17 @@ impl<'a> Plan<'a> {
         self.add(begins, ends, fault);
     }
 
-    /// Takes the disk of the initial member with a founding record at any time. Often no member can reach it then.
+    /// Gives the initial member a founding record, and takes its disk at any time. In two of three cases, the other nodes
+    /// cannot answer it for a while: it is cut off, or they are paused.
     fn wipe_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
         let begins = self.rng.between(1, self.shape.faults_until * 3 / 5);
         let ends = self.shape.faults_until - 1;
         let silent_until = begins + self.rng.between(500, 4000);
         match self.rng.below(3) {
-            0 => self.add(begins, silent_until, Fault::Partition { island: vec![1] }),
+            0 => self.add(begins, silent_until, Fault::Partition { island: vec![INITIAL_MEMBER] }),
             1 => {
-                for node in 2..=self.shape.nodes {
+                for node in INITIAL_MEMBER + 1..=self.shape.nodes {
                     self.add(begins, silent_until, Fault::Pause { node });
                 }
             }
@@ -227,10 +240,10 @@ impl<'a> Plan<'a> {
     /// Delays the initial member's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
     fn stall_initial_member(&mut self, until: u64) {
         self.remove_faults_in(until - 2400, until);
-        for to in 2..=self.shape.nodes {
-            self.add(until - 1400, until, Fault::Clog { from: 1, to });
+        for to in INITIAL_MEMBER + 1..=self.shape.nodes {
+            self.add(until - 1400, until, Fault::Clog { from: INITIAL_MEMBER, to });
         }
-        self.add(until - 800, until, Fault::Pause { node: 1 });
+        self.add(until - 800, until, Fault::Pause { node: INITIAL_MEMBER });
     }
 
     fn add_split_brain(&mut self) {
@@ -241,8 +254,8 @@ impl<'a> Plan<'a> {
         self.extend_faults_beyond(begins + 15_000);
         self.shape.cancel_upgrade();
         self.shape.rest = None;
-        self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
-        self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: 1 });
+        self.add(begins, begins + 3000, Fault::Partition { island: vec![INITIAL_MEMBER] });
+        self.add(begins, self.shape.faults_until - 1, Fault::SplitBrain { node: INITIAL_MEMBER });
     }
 
     pub(super) fn add_two_names(&mut self) {
@@ -269,13 +282,14 @@ impl<'a> Plan<'a> {
         self.ensure_initial_members(5);
         self.remove_node_losses();
         self.shape.replace_after = 0;
-        // The leaders alone choose their successors.
+        // No operator transfers the leadership, so a removed leader must choose its successor itself.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
         let initial_member_count = self.shape.initial_members();
         let removed_count = self.rng.between(2, initial_member_count - 1);
         let first_index = self.rng.below(initial_member_count);
-        let nodes =
-            (first_index..first_index + removed_count).map(|node| node % initial_member_count + 1).collect();
+        let nodes = (first_index..first_index + removed_count)
+            .map(|index| index % initial_member_count + 1)
+            .collect();
         let begins = self.random_start(ALL_JOINED_BY_MS, 25_000);
         self.extend_faults_beyond(begins + 6000);
         self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
@@ -296,6 +310,7 @@ impl<'a> Plan<'a> {
     /// Ensures that the nodes have partitions.
     pub(super) fn ensure_partitions(&mut self) {
         if !self.shape.has_partitions() {
+            // A nonzero heartbeat interval switches partitions on.
             self.shape.beat_interval = if self.shape.has_defaults { 1000 } else { 100 };
         }
     }
@@ -312,7 +327,7 @@ impl<'a> Plan<'a> {
             let ends = begins + self.rng.between(200, WRONG_CLOCK_MILLIS_MAX);
             let node = self.random_node();
             let seconds =
-                i64::try_from(self.rng.between(100, WALL_CLOCK_ERROR_SECONDS_MAX)).unwrap_or_default();
+                i64::try_from(self.rng.between(100, WALL_CLOCK_ERROR_SECONDS_MAX)).expect("the maximum fits");
             let seconds_ahead = if self.rng.chance(1, 2) { seconds } else { -seconds };
             self.add(begins, ends, Fault::WallClock { node, ahead: seconds_ahead });
             begins = ends + self.rng.between(200, 4000);

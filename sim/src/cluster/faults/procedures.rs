@@ -41,7 +41,7 @@ const SHORT_SILENCE_MS: u64 = 2000;
 /// An alternative to [`SHORT_SILENCE_MS`] that is much longer than a join.
 const LONG_SILENCE_MS: u64 = 6000;
 
-/// The kinds of maintenance, in the order in which a run with several of them has them.
+/// The kinds of maintenance. A run with several kinds performs them in this order.
 const KINDS: [FaultKind; 10] = [
     FaultKind::RollingUpgrade,
     FaultKind::ScaleUp,
@@ -93,7 +93,7 @@ pub fn add_everything(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fau
 }
 
 impl Plan<'_> {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the last of the kinds")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only the divergence is left")]
     pub(super) fn add_maintenance(&mut self, kind: FaultKind) {
         self.ensure_initial_members(if kind == FaultKind::ScaleDown { 4 } else { 3 });
         self.remove_node_losses();
@@ -139,6 +139,7 @@ impl Plan<'_> {
         if self.rng.chance(2, 3) {
             self.ensure_partitions();
         }
+        // Only the start of the window matters, because a procedure takes as long as it needs.
         self.add(begins, begins + 1, fault);
         self.shape.extend_quorum(PROCEDURE_MS_MAX);
     }
@@ -151,7 +152,7 @@ impl Plan<'_> {
         self.shape.record_bytes_max = 3000;
     }
 
-    /// Lets old records decay. They must be read from the disk.
+    /// Damages old records on the disks. The cache of recent records is off, so that reads find the damage.
     fn add_decay(&mut self) {
         self.ensure_large_records();
         let shape = &mut *self.shape;
@@ -181,7 +182,8 @@ impl Plan<'_> {
     }
 
     fn add_unreadable_state(&mut self) {
-        if self.shape.upgrade_at != NEVER {
+        let is_upgraded_by_operator = self.shape.upgrade_at == NEVER;
+        if !is_upgraded_by_operator {
             self.shape.program = Program::Ledger;
         }
         // A node cannot continue from an image whose state cannot be decoded.

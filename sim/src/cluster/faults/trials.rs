@@ -16,7 +16,7 @@ use crate::kit::runtime::choice::{below, pick};
 
 /// ID of the first of these faults.
 const FIRST_ID: u64 = 4000;
-/// Time after the bursts at which the lasting faults begin, in milliseconds.
+/// Time between the bursts of random faults and the start of the lasting faults, in milliseconds.
 const ONSET_MILLIS: u64 = 2000;
 /// Time after the bursts by which the lasting faults have taken effect, in milliseconds.
 const IN_EFFECT_MILLIS: u64 = 6000;
@@ -55,6 +55,7 @@ fn add_lasting(rng: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &m
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_ID);
     plan.ensure_initial_members(3);
     plan.enter_liveness_mode(Trial::Lasting);
+    // The number of further nodes that can fail without the loss of the quorum.
     let spare_node_count = |plan: &Plan<'_>| {
         let budget = budget(plan.shape, voters_taken(plan.faults.iter()));
         budget.saturating_sub(damaged_nodes(plan.faults.iter()).len())
@@ -100,12 +101,12 @@ fn add_graceful(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>) {
     let formed_at = FORMED_BY_MS + if shape.slow_names { 3 * SLOW_LOOKUP_MS } else { 0 };
     shape.end_faults_at(formed_at);
     shape.rest = None;
-    // The scenario itself upgrades a node by killing it.
+    // A scheduled upgrade kills the nodes, which is not graceful.
     shape.upgrade_at = 0;
     if kind != RollingUpgrade && shape.program != Program::Map {
         shape.program = Program::Ledger;
     }
-    // A join token is for the first CA.
+    // `add_maintenance` switches the CA rotation off. It is restored unless a node joins, whose token is for the first CA.
     let replaces_authority = shape.renews_certificates && kind != ScaleUp;
     plan.add_maintenance(kind);
     plan.shape.renews_certificates = replaces_authority;
@@ -140,14 +141,15 @@ impl Plan<'_> {
             shape.election_max += 300;
             shape.heartbeat += 35;
         }
-        shape.slow_write = shape.slow_write.min(if shape.slow_write_in < 20 { 100 } else { 400 });
+        let has_frequent_slow_writes = shape.slow_write_in < 20;
+        shape.slow_write = shape.slow_write.min(if has_frequent_slow_writes { 100 } else { 400 });
         shape.knobs.remove(&Knob::Sessions);
     }
 
     /// Gives a node a lasting fault. It is often the leader when that begins, or is made the leader afterwards.
     fn add_lasting_fault(&mut self, world: WorldKind, node: u64, begins: u64) {
         let other_node = (node + self.rng.below(self.shape.nodes - 1)) % self.shape.nodes + 1;
-        // Only the pure world has disks that fill and slow state machines.
+        // Only the pure world has the choices from 8 on: disks that fill, and slow state machines.
         let choice_count = if world == WorldKind::Pure { 14 } else { 8 };
         let fault = match self.rng.below(choice_count) {
             0 => Fault::Isolation { node },
@@ -181,7 +183,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
+    /// Returns the fault that slows a state machine down. In two of three cases, its node restarts and has to replay its whole log.
     fn prepare_slow_machine(&mut self, node: u64, begins: u64) -> Fault {
         self.shape.offloads = true;
         if self.rng.chance(2, 3) {
@@ -197,7 +199,7 @@ impl Plan<'_> {
     fn add_gray_failure(&mut self, node: u64, begins: u64) {
         let single_node_failures = Ailment::ALL.into_iter().filter(|failure| *failure != Ailment::SlowDisks);
         let failure = *pick(self.rng, &single_node_failures.collect::<Vec<_>>());
-        // Nodes take long to be sure of a diagnosis.
+        // Nodes take long to be sure of a diagnosis, so the check is extended to `LONG_CHECK_MILLIS`.
         let checked_from = self.shape.faults_until + self.shape.service_bound();
         self.shape.extend_quorum(checked_from + LONG_CHECK_MILLIS - self.shape.quorum_until);
         self.shape.cancel_upgrade();

@@ -24,7 +24,7 @@ use super::questions::{answers, questions};
 use crate::cluster::scenario::WorldKind;
 use crate::kit::faults::Transition;
 
-/// Declares an enum `Mark`, with a description of each variant.
+/// Declares an enum `Mark` from pairs of a variant and its description.
 macro_rules! marks {
     ($($mark:ident $words:literal,)*) => {
         /// An event or a rare branch that is counted.
@@ -190,6 +190,7 @@ impl Mark {
     /// The turmoil world has no forged messages, because its TLS is real. It does not inspect what its store keeps of a
     /// batch, which node answers a client, nor the counters of a node that has stopped.
     pub fn is_of(self, world: WorldKind) -> bool {
+        // The listed marks are reachable only in the pure world.
         world == WorldKind::Pure
             || !matches!(
                 self,
@@ -231,7 +232,7 @@ impl Mark {
     }
 }
 
-/// Kind of the message with which a node whose state is on disk asks for another snapshot.
+/// Code of the message with which a node whose state is on disk asks for another snapshot.
 const SNAPSHOT_REQUEST_KIND: u64 = 3;
 /// The bit in the number of a `ReadIndex` message that makes it a readiness probe instead of a read.
 const READINESS_PROBE_BIT: u64 = 1 << 63;
@@ -240,7 +241,7 @@ const READINESS_PROBE_BIT: u64 = 1 << 63;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Coverage {
     counts: SortedMap<Mark, u64>,
-    /// Nodes that lead.
+    /// Nodes that are Raft leaders, by their own last report.
     #[serde(skip)]
     leaders: BTreeSet<u64>,
     /// The last index that each node has written.
@@ -315,7 +316,7 @@ impl Coverage {
             Output::Event(Event::DatabaseAdopted { .. }) => self.hit(Mark::DatabaseAdopted),
             Output::Event(Event::Resigning { .. }) => self.hit(Mark::Resigned),
             Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
-            // The messages about a state on disk are at index 0, and have their kind as the length.
+            // Messages about a state on disk travel as snapshot parts at index 0. Their `length` field holds their code.
             Output::Send {
                 message: Message::Transfer(SnapshotMessage::Part { parcel: snapshot_info, .. }),
                 ..
@@ -358,12 +359,14 @@ impl Coverage {
         if batch.compact.is_some() {
             reachable!(self, SnapshotBuilt);
         }
+        // The snapshot at `BIRTH` is the initial state of a new cluster, and comes from no leader.
         if batch.snapshot.as_ref().is_some_and(|snapshot| snapshot.at != BIRTH) {
             reachable!(self, SnapshotInstalled);
         }
         if batch.entries.len() > 1 {
             reachable!(self, EntriesGrouped);
         }
+        // Trimming the internal log of a partition's tombstones does not count.
         let trims_records = batch
             .logs
             .iter()
@@ -374,7 +377,8 @@ impl Coverage {
         let Some(first) = batch.entries.first() else { return };
         let Some(last) = batch.entries.last() else { return };
         let previous_last_index = self.last_indexes.insert(node, last.at.index);
-        if previous_last_index.is_some_and(|previous_last_index| first.at.index <= previous_last_index) {
+        let overwrites_entries = previous_last_index.is_some_and(|last_index| first.at.index <= last_index);
+        if overwrites_entries {
             reachable!(self, TailReplaced);
         }
     }
@@ -443,11 +447,13 @@ impl Coverage {
             match (node_record.state, node_record.reason) {
                 (NodeState::Fenced, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeFenced),
                 (NodeState::Fenced, FenceReason::Restarted) => reachable!(self, NodeRestarted),
+                // An active node keeps the reason for which it was last fenced.
                 (NodeState::Active, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeBack),
                 _ => {}
             }
         }
         for partition in metadata.topics().flat_map(|(_, topic)| &topic.partitions) {
+            // `why` is the reason for the last change of the partition's leader.
             match partition.why {
                 _ if partition.leader.is_none() => reachable!(self, Leaderless),
                 Why::Fenced(_) => reachable!(self, LedByAnother),

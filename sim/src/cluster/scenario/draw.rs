@@ -59,8 +59,11 @@ impl Shape {
         if self.has_upgrade() && rng.chance(1, 2) {
             let level = rng.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
             // Most upgrades start from the last release.
-            self.old_level =
-                if rng.chance(1, 2) { FEATURE_LEVEL - 1 } else { u16::try_from(level).unwrap_or_default() };
+            self.old_level = if rng.chance(1, 2) {
+                FEATURE_LEVEL - 1
+            } else {
+                u16::try_from(level).expect("it is a feature level")
+            };
         }
         if self.is_large() {
             return;
@@ -70,6 +73,7 @@ impl Shape {
         if self.link_kbits == 2000 && rng.chance(1, 4) {
             self.record_bytes_max = 12_000;
         }
+        // Slow writes must be rare, and the clients' timeout long.
         let tolerates_slow_syncs = self.slow_write_in >= 20 && self.patience >= 2000;
         if rng.chance(1, 10) && tolerates_slow_syncs {
             self.slow_write = 900;
@@ -149,6 +153,7 @@ impl Shape {
                 waiting: *pick(rng, &[24, 8192]),
             });
         }
+        // This limit is lowered half as often as the others.
         if rng.chance(chance_in_tenths, 20) {
             self.retained_bytes = 2000;
         }
@@ -159,7 +164,7 @@ impl Shape {
         }
     }
 
-    /// Lowers a knob.
+    /// Lowers a knob. Ignores a value that is 0 or exceeds 16 bits.
     pub fn set_knob(&mut self, knob: Knob, value: u64) {
         if let Some(value) = u16::try_from(value).ok().and_then(NonZeroU16::new) {
             self.knobs.insert(knob, value);

@@ -26,8 +26,10 @@ use crate::kit::faults::{Fault, FaultKind, Window};
 /// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
 
-/// Longest time in a scenario, in milliseconds. It is also the largest ID of a fault.
+/// Longest time in a scenario, in milliseconds.
 const TIME_MAX_MS: u64 = shape::NEVER;
+/// Largest ID of a fault.
+const FAULT_ID_MAX: u64 = 3_600_000;
 
 /// The complete definition of a run: a seed, a world, a shape and a fault plan.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -72,7 +74,8 @@ impl Scenario {
         Scenario::draw_sized(seed, world, None, excluded_kinds)
     }
 
-    /// Like [`Scenario::draw_without`], with a given number of nodes. A seed whose kind needs another number becomes a short run.
+    /// Like [`Scenario::draw_without`], with a given number of nodes. If the seed's [`Kind`] needs another number,
+    /// the scenario is a short run instead.
     ///
     /// # Panics
     ///
@@ -102,6 +105,7 @@ impl Scenario {
         if world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 }
     }
 
+    /// Draws the shape and the faults. Each aspect has its own random stream, whose name must not change.
     fn of_kind(
         seed: u64,
         world: WorldKind,
@@ -114,7 +118,7 @@ impl Scenario {
         let scale = Scale::draw(kind, &mut root_seed.stream("scale", 0));
         let mut shape = Shape::draw(&mut root_seed.stream("shape", 0), scale, nodes);
         shape.adapt_to(kind, variant, scale);
-        // The pure world has connections, but no names that must be looked up.
+        // Only the turmoil world has DNS lookups.
         if world == WorldKind::Turmoil {
             shape.sample_names_and_certificates(&mut root_seed.stream("hosts", 0));
         }
@@ -166,6 +170,7 @@ impl Scenario {
         let (shape_bytes, fault_bytes) = rest.split_at(rest.len().min(16));
         let seed = seed_bytes.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         let root_seed = Seed::new(seed).child("scenario", 0);
+        // A stream `behind` some bytes takes its first draws from them.
         let mut shape = Shape::draw_for_fuzzer(&mut root_seed.stream("shape", 0).behind(shape_bytes));
         shape.lower_limits(&mut root_seed.stream("limits", 0));
         let faults = faults::of_tape(root_seed.stream("fault plan", 0).behind(fault_bytes), &shape);
@@ -260,8 +265,8 @@ impl Scenario {
             return invalid(format!("a time in the shape is longer than {TIME_MAX_MS} ms"));
         }
         let delays = [shape.message_micros, shape.write_micros];
-        if delays.into_iter().any(|(_, max)| max > TIME_MAX_MS * 1000) || shape.clients.max(shape.pace) > 1000
-        {
+        let has_excessive_delay = delays.into_iter().any(|(_, max_micros)| max_micros > TIME_MAX_MS * 1000);
+        if has_excessive_delay || shape.clients.max(shape.pace) > 1000 {
             return invalid(
                 "more than 1000 clients, a pace above 1000, or a delay longer than an hour".to_owned(),
             );
@@ -298,7 +303,7 @@ impl Scenario {
             if !kind.fits(self.world, shape) {
                 return invalid(format!("fault {}: this world or store has no {kind}", window.id));
             }
-            if window.ends > TIME_MAX_MS || window.id > TIME_MAX_MS || !window.fault.has_sound_sizes() {
+            if window.ends > TIME_MAX_MS || window.id > FAULT_ID_MAX || !window.fault.has_sound_sizes() {
                 return invalid(format!("fault {} has a number that is out of its range", window.id));
             }
             if shape.trial == Some(Trial::Graceful) && !kind.is_graceful() {

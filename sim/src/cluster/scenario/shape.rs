@@ -98,7 +98,7 @@ pub struct Shape {
     /// Number of partitions of one large topic; 0 if there is none.
     #[serde(default)]
     pub partitions: u64,
-    /// Number of additional commands, besides those of the clients.
+    /// Number of commands that fill the log of a large run, besides those of the clients.
     #[serde(default)]
     pub backlog: u64,
     /// Number of clients that take locks, execute transactions and watch keys; 0 if there are none.
@@ -146,7 +146,7 @@ pub struct Shape {
     /// Whether the flight recorders are on. Their recordings are replayed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_flights: bool,
-    /// Whether the pure world takes the liberties of a custom driver, or else passes its inputs as the QUIC transport does.
+    /// Whether the pure world may pass inputs in any way that a custom driver could, instead of as the QUIC transport does.
     #[serde(default, rename = "uses_node_machine", skip_serializing_if = "is_default")]
     pub has_custom_driver: bool,
     /// Whether a program makes mistakes: it sends requests that are invalid or not permitted.
@@ -170,7 +170,8 @@ pub struct Shape {
     /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gossips_at_wildcard: bool,
-    /// What the run demands of every call, if it demands more than that the application's clients are served after the faults.
+    /// The liveness mode, which applies to every call of every program. With `None`, the cluster only has to serve the
+    /// application's clients after the faults.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<Trial>,
     /// Whether the settings that have no field here are the defaults of production, instead of shorter times.
@@ -186,7 +187,7 @@ pub struct Shape {
     /// then writes steadily to one partition.
     #[serde(default, skip_serializing_if = "is_default")]
     pub distance: u64,
-    /// Whether the pace also applies after all faults, except in a graceful trial.
+    /// Whether `pace` keeps slowing the clients down after all faults have ended, except in a graceful trial.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_pace: bool,
     /// Factor by which clients lengthen their pauses while lasting faults are checked; 0 is the same as 1.
@@ -201,7 +202,7 @@ pub struct Shape {
     /// Whether a client opens a session that outlasts the run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_long_session: bool,
-    /// Whether an application shuts its client down: that of its own node in the turmoil world.
+    /// Whether a program shuts its client down under load. In the turmoil world, it uses the client of its own node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_embedder: bool,
     /// Whether the only initial member has a founding record, without which no node bootstraps. Only in the pure world.
@@ -297,6 +298,8 @@ const UPGRADE_AT_MS: u64 = 5000;
 const UPGRADE_INTERVAL_MS: u64 = 1300;
 /// Time for which a node returns to the earlier version, in milliseconds.
 const ROLLBACK_MILLIS: u64 = 3000;
+/// Time at which a run of full length rolls a node back, in milliseconds.
+const ROLLBACK_AT_MS: u64 = 25_000;
 /// The node that returns to the earlier version.
 const ROLLED_BACK_NODE: u64 = 1;
 
@@ -318,9 +321,10 @@ const SMALL_SIZES: [(u64, u64); 20] = [
 ];
 
 impl Shape {
-    /// Generates a random shape.
+    /// Generates a random shape. With `nodes`, the number of nodes is fixed.
     pub fn draw(rng: &mut Stream, scale: Scale, nodes: Option<u64>) -> Shape {
         let election_min = rng.between(100, 300);
+        // Each size is a number of initial members and one of joining nodes. Repeated values are more likely.
         let sizes: &[(u64, u64)] = match scale {
             Scale::Small => &SMALL_SIZES,
             Scale::Ordinary => &[(3, 0), (3, 0), (3, 0), (3, 0), (3, 0), (3, 1), (5, 0)],
@@ -361,7 +365,7 @@ impl Shape {
                 _ => Store::Segments,
             },
             faults_until,
-            ..Shape::light(0)
+            ..Shape::baseline()
         };
         if scale != Scale::Full {
             shape.reduce_load(rng);
@@ -379,7 +383,7 @@ impl Shape {
         shape.upgrade_at = *pick(rng, &[0, 0, UPGRADE_AT_MS]);
         shape.choose_workloads(rng, scale);
         if shape.has_partitions() && shape.has_upgrade() {
-            shape.downgrade_at = *pick(rng, &[0, 25_000]);
+            shape.downgrade_at = *pick(rng, &[0, ROLLBACK_AT_MS]);
         }
         shape
     }
@@ -411,8 +415,14 @@ impl Shape {
             quorum_until: duration_ms,
             work_until: duration_ms,
             ends: duration_ms,
-            ..Shape::light(0)
+            ..Shape::baseline()
         }
+    }
+
+    /// Returns the values of the fields that a generator does not draw. The generator must set the phases.
+    fn baseline() -> Shape {
+        let seconds = 0;
+        Shape::light(seconds)
     }
 
     /// Makes each phase long enough to be checked.
@@ -436,7 +446,8 @@ impl Shape {
             self.downgrade_at /= 2;
         } else if kind.is_short() {
             self.end_faults_at(self.faults_until / 5);
-            // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
+            // The nodes are upgraded during the faults. The rollback follows the last upgrade by `variant` milliseconds,
+            // when the cluster is about to raise its feature level.
             self.upgrade_at /= 2;
             if self.has_rollback() {
                 self.downgrade_at = self.upgraded_at(self.nodes) + variant;
@@ -464,7 +475,7 @@ impl Shape {
                 self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.beat_interval = 300;
                 self.partitions = rng.between(1500, 3000);
-                // A plan moves one or two hundred partitions per second.
+                // A plan moves one or two hundred partitions per second, so each partition gets 10 ms.
                 self.ends += self.partitions * 10;
             }
             // Many entries, which are never compacted.
@@ -551,6 +562,7 @@ impl Shape {
 
     /// Returns `true` if this is the shape of a large run.
     pub fn is_large(&self) -> bool {
+        // One node above the maximum is not large yet, because a scale-up adds one.
         self.nodes > NODES_MAX + 1 || self.partitions > 0 || self.backlog > 0
     }
 
@@ -652,7 +664,7 @@ impl Shape {
             return self.goes_on_at + SUCCESSOR_DELAY_MS * rank;
         }
         let spread_ms = if self.is_short() { 4000 } else { 9000 };
-        // The factor spreads the starts of the joining nodes.
+        // Joining nodes start after 2 s. The arbitrary factor scatters their starts over the next `spread_ms`.
         if node <= self.initial_members() { 0 } else { 2000 + node * 3701 % spread_ms }
     }
 
@@ -697,7 +709,7 @@ impl Shape {
         })
     }
 
-    /// Returns the times when nodes restart with the other version, each with its node.
+    /// Returns the restarts for an upgrade or a rollback, each as a time in milliseconds and a node.
     pub fn version_changes(&self) -> Vec<(u64, u64)> {
         let mut restarts = Vec::new();
         if self.has_scheduled_upgrade() {
@@ -710,7 +722,9 @@ impl Shape {
         restarts
     }
 
+    /// Returns the time at which a node is upgraded, in milliseconds.
     fn upgraded_at(&self, node: u64) -> u64 {
+        // `adapt_to` halves the start of the upgrade in short runs.
         let is_short_run = self.upgrade_at < UPGRADE_AT_MS;
         let interval = if is_short_run { UPGRADE_INTERVAL_MS / 2 } else { UPGRADE_INTERVAL_MS };
         self.upgrade_at + interval * node
@@ -755,7 +769,7 @@ impl Shape {
             partitioning.replicas = replicas;
         }
         partitioning.replicas = self.limit_records(partitioning.replicas);
-        (self.has_partitions()).then_some(partitioning)
+        self.has_partitions().then_some(partitioning)
     }
 
     /// Returns the network between the hosts, without faults.
@@ -766,7 +780,8 @@ impl Shape {
 
     /// Returns the priority of a node for the leadership.
     pub fn priority(&self, node: u64) -> u8 {
-        if self.has_priorities { [2, 0, 1][to_usize(node % 3)] } else { 0 }
+        const PRIORITY_BY_ID_MODULO_3: [u8; 3] = [2, 0, 1];
+        if self.has_priorities { PRIORITY_BY_ID_MODULO_3[to_usize(node % 3)] } else { 0 }
     }
 
     /// Returns the limits on what a leader has in flight.

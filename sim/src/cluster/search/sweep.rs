@@ -106,7 +106,7 @@ pub struct Summary {
     pub effects: Effects,
     /// Coverage marks.
     pub marks: Coverage,
-    /// Pairs of features that have met in a run.
+    /// Pairs of features that were both exercised in one run.
     #[serde(default)]
     pub meetings: FeaturePairs,
     /// How often each rule was checked, and the exemptions that have applied.
@@ -114,7 +114,7 @@ pub struct Summary {
     pub tally: Tally,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
-    /// Whether the configuration has selected seeds or their size. If so, the sweep does not check its coverage.
+    /// Whether the configuration has skipped some seeds or fixed the number of nodes. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
     /// Invariants that were not checked.
@@ -184,7 +184,7 @@ impl Summary {
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
 
-    /// Returns the rules that were checked in too few runs, each with the number that it needs.
+    /// Returns the rules that were checked in too few runs, each with its required number of runs.
     pub fn idle_rules(&self, world: WorldKind) -> Vec<(Rule, u64)> {
         let mut idle_rules = self.tally.idle_rules(self.seeds, world);
         idle_rules.retain(|(rule, _)| !self.ignored.contains(rule));

@@ -1,5 +1,7 @@
 //! What programs see of the world in which they run, and how they report to it.
 //!
+//! A program is a simulated client or operator, which runs as a task. A world is the simulation that hosts the cluster.
+//!
 //! ```text
 //!   world ── time, log indexes, phase ──► WorldHandle ──► Actor: one for each program, with its own random stream
 //!   world ◄── WorkloadEvent: an observation or a command ───┘
@@ -38,7 +40,7 @@ pub(crate) trait WorkloadEnvironment: Send + Sync {
         self.client_of(None, caller.into(), timeout, seed)
     }
 
-    /// Opens a client that knows this address, or all hosts.
+    /// Opens a client with the certificate of `holder`. It knows `only_address`, or all hosts if that is `None`.
     fn client_of(
         &self,
         only_address: Option<PeerName>,
@@ -65,7 +67,7 @@ pub(crate) enum Phase {
     WorkOver,
     /// The consumer group has processed its backlog.
     Drained,
-    /// The cluster has recovered, and has said so. No program sends further requests.
+    /// The cluster has recovered, and reports itself as healthy. No program sends further requests.
     Settled,
 }
 
@@ -86,11 +88,17 @@ impl Phase {
 
 /// Something that a program reports to its world.
 pub(crate) enum WorkloadEvent {
+    /// What a client of leases, transactions or watches has seen.
     Observed(Observation),
+    /// What a producer or consumer was told.
     Responded(ClientResponse),
+    /// What a member of the consumer group has done.
     Delivered(Delivery),
+    /// The program itself has found a violation, with this description.
     Violated(Rule, String),
+    /// The outcome of a call, for the liveness checks.
     Called(CallReport),
+    /// A result that the model of the log must explain.
     Claimed(Claim),
     /// The programs are about to lose their access or their sessions.
     SuspensionBegins,
@@ -101,9 +109,11 @@ pub(crate) enum WorkloadEvent {
         began_ns: u64,
         health: Box<ClusterHealth>,
     },
+    /// A check was skipped for this reason.
     Exempt(Exemption),
     /// The fault with this ID had an effect.
     FaultTookEffect(u64, FaultKind),
+    /// A coverage mark was reached.
     Reached(Mark),
     /// An operator wants these nodes to be removed.
     RemovalRequested(Vec<u64>),
@@ -133,7 +143,8 @@ pub(crate) enum HostCommand {
 }
 
 impl WorkloadEvent {
-    /// Passes a report on. Returns a host with its command instead, because only the world can run that.
+    /// Passes the event to the checkers and counters. For a host command, which only the world can run, returns the number
+    /// of the host and the command.
     pub(crate) fn record(
         self,
         checkers: &mut Checkers,
@@ -169,7 +180,7 @@ impl WorkloadEvent {
     }
 }
 
-/// A point of a run.
+/// How far a run has come, as the world has last published it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
     /// Simulated time in nanoseconds.
@@ -178,6 +189,7 @@ pub(crate) struct Progress {
     pub(crate) commit_index: LogIndex,
     /// Last index of the longest log.
     pub(crate) last_index: LogIndex,
+    /// The feature level that the cluster has committed.
     feature_level: u16,
 }
 
@@ -187,6 +199,7 @@ pub(crate) struct WorldHandle(Arc<Shared>);
 
 struct Shared {
     shape: Shape,
+    /// Whether the fault plan has a procedure of the manual for an operator to follow.
     has_procedure: bool,
     state: Mutex<State>,
     /// Wakes programs when the phase or the set of stopped hosts changes.
@@ -197,12 +210,14 @@ struct Shared {
 struct State {
     progress: Progress,
     phase: Phase,
+    /// Events that the world has not taken yet.
     events: Vec<WorkloadEvent>,
     /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
     stopped_hosts: BTreeSet<u64>,
-    /// What the operator is waiting for, until all procedures are done.
+    /// What the operator is waiting for; `None` if no procedure is left.
     operator_goal: Option<String>,
     has_operator_begun: bool,
+    /// The random stream of each program, by its ID.
     program_rngs: Vec<Arc<Mutex<Stream>>>,
 }
 
@@ -310,7 +325,7 @@ pub(crate) struct Actor {
     rng: Arc<Mutex<Stream>>,
     /// The identity of a restricted program; `None` for a client without a name.
     pub(super) identity: Option<Holder>,
-    /// The node whose own client the program uses.
+    /// The node in whose process the program runs; `None` if the program has a remote client.
     pub(crate) node: Option<u64>,
     /// Whether the program has crashed and not started again. Its calls fail meanwhile.
     pub(super) has_crashed: Arc<AtomicBool>,
@@ -322,8 +337,13 @@ impl Actor {
         self.world.initial_shape()
     }
 
-    pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut Stream) -> T) -> T {
-        draw(&mut lock(&self.rng))
+    /// Calls a function with the program's random stream.
+    pub(crate) fn draw<T>(&self, sample: impl FnOnce(&mut Stream) -> T) -> T {
+        sample(&mut lock(&self.rng))
+    }
+
+    fn random_seed(&self) -> Seed {
+        Seed::new(self.draw(Stream::draw))
     }
 
     /// Draws a number below `bound`.
@@ -370,7 +390,7 @@ impl Actor {
     }
 
     pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
-        self.environment.client_of(None, holder, self.timeout(), Seed::new(self.draw(Stream::draw)))
+        self.environment.client_of(None, holder, self.timeout(), self.random_seed())
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
@@ -394,13 +414,13 @@ impl Actor {
             Some(address),
             self.identity.unwrap_or_else(|| Caller::Client.into()),
             self.timeout(),
-            Seed::new(self.draw(Stream::draw)),
+            self.random_seed(),
         )
     }
 
     /// Performs the token exchange for a new node.
     pub(crate) fn join(&self, config: JoinConfig) -> BoxFuture<Result<Welcome, JoinError>> {
-        self.environment.join(config, Seed::new(self.draw(Stream::draw)))
+        self.environment.join(config, self.random_seed())
     }
 
     pub(crate) fn progress(&self) -> Progress {
@@ -421,12 +441,12 @@ impl Actor {
         self.phase() >= Phase::WorkOver
     }
 
-    /// Checks that the work is not over, and that this traffic does not pause.
+    /// Checks that the work is not over, and that this part of the workload is not in its idle period.
     pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
         !self.is_work_over() && self.shape().idle_until(traffic, self.millis_elapsed()).is_none()
     }
 
-    /// Waits for a result, but not beyond the start of a phase.
+    /// Awaits `work`. Returns `None` if the run reaches `phase` first.
     pub(crate) async fn until_phase<T>(&self, phase: Phase, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -446,7 +466,7 @@ impl Actor {
         sleep(Duration::from_millis(at_ms.saturating_sub(self.millis_elapsed()))).await;
     }
 
-    /// Waits while this traffic pauses.
+    /// Waits while this part of the workload is in its idle period.
     pub(crate) async fn wait_while_idle(&self, traffic: Traffic) {
         if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.millis_elapsed()) {
             self.wait_until(resumes_at_ms).await;

@@ -23,6 +23,8 @@ const PARTITIONS_MAX: u32 = 12;
 /// Maximum number of replicas of a partition.
 pub(super) const REPLICAS_MAX: usize = 3;
 
+/// Number of nodes from which one is drawn for a change of weight. A draw beyond the last node yields no command.
+const SAMPLED_NODES_MAX: usize = 8;
 /// Name of the topic with many partitions, in runs that have one.
 const LARGE_TOPIC: &str = "large";
 
@@ -34,6 +36,7 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
         0..=2 => create(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
         3 if rng.below(3) == 0 => Some(Command::DeleteTopic { topic: sampled_topic? }),
         3 | 4 => {
+            // The first topic is extended more often than the others.
             let first_topic = match metadata.topic_named(FIRST_TOPIC) {
                 Some((id, _)) if rng.chance(1, 2) => Some(id),
                 Some(_) | None => None,
@@ -80,7 +83,7 @@ fn unclean_election(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
 
 /// Changes the weight of a random node in the placement of replicas.
 fn change_weight(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
-    let (node, record) = metadata.nodes().nth(below(rng, 8))?;
+    let (node, record) = metadata.nodes().nth(below(rng, SAMPLED_NODES_MAX))?;
     let weight = u32::try_from(rng.between(1, 4)).ok()?;
     Some(Command::SetShare { node, seen: record.changed, weight, rack: record.rack.clone() })
 }
@@ -105,6 +108,7 @@ fn random_node(nodes: &[NodeId], rng: &mut Stream) -> Option<NodeId> {
     (!nodes.is_empty()).then(|| *pick(rng, nodes))
 }
 
+/// Draws the command that creates a topic with this name.
 pub(super) fn create(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
     let partition_count = u32::try_from(rng.between(1, 6)).ok()?;
     let replica_count = metadata.nodes().count().min(random_replica_count(rng));
@@ -156,7 +160,8 @@ fn add_partition(metadata: &Metadata, id: TopicId) -> Option<Command> {
     }
     let name = &topic.spec.name;
     let replicas = topic.spec.replicas;
-    let assignments = planning::assign(metadata, name, (partition_count, 1), replicas).ok()?;
+    let added_count = 1;
+    let assignments = planning::assign(metadata, name, (partition_count, added_count), replicas).ok()?;
     Some(Command::AddPartitions { topic: id, from: partition_count, assignments })
 }
 
@@ -174,7 +179,8 @@ fn toggle_draining(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
 
 /// Returns the command that rebalances the cluster, unless it is balanced.
 pub(crate) fn plan(metadata: &Metadata) -> Option<Command> {
-    let nodes = planning::nodes(metadata, |_| false);
+    let is_given_up = |_| false;
+    let nodes = planning::nodes(metadata, is_given_up);
     let changes = planning::rebalance(metadata, &nodes).ok()?.changes;
     let part = PlanPart::First { last: metadata.last_plan() };
     (!changes.is_empty()).then_some(Command::SubmitPlan { part, changes, is_last: true })

@@ -20,6 +20,7 @@ pub(super) trait CallError: Display {
     /// Returns whether the cluster has failed to serve the call. Otherwise the error is its answer, such as a conflict.
     fn is_outage(&self) -> bool;
 
+    /// Returns whether the error may mean that the client has lost its access.
     fn access_signal(&self) -> AccessSignal {
         AccessSignal::None
     }
@@ -96,7 +97,7 @@ impl Actor {
         }
     }
 
-    /// Reports whether something that began at this time, in nanoseconds, was lost or has an unknown outcome.
+    /// Reports the outcome of an operation that [`Actor::call`] does not wrap. `failure` is `None` if it has succeeded.
     pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
         let may_follow_suspension = self.identity.is_some();
@@ -125,8 +126,10 @@ impl Actor {
     }
 }
 
-/// Checks for a denial that programs provoke. They send what only a later version of the state machine understands, and
-/// end sessions from below feature level 5. The rule for access checks that such a session really has no owner.
+/// Checks for a denial that programs provoke, in one of two ways.
+///
+/// They send requests that only a later version of the state machine can decode. They also end sessions that were opened
+/// below feature level 5, and so have no owner; the access checker verifies that.
 fn is_expected_denial(error: &str) -> bool {
     error.contains("cannot decode the request") || error.contains("has no owner")
 }
@@ -140,7 +143,8 @@ impl CallError for ClientError {
     fn is_outage(&self) -> bool {
         use Rejection::{Busy, DiskFull, Halted, HandingOver, NotFormed, NotLeader, Unconfirmed};
         if let ClientError::Unknown(last_error) = self {
-            // The retry of a lost attempt was answered. The client only cannot know that each attempt was refused.
+            // It is no outage if the cluster has refused the last attempt. The outcome is then unknown only because an
+            // earlier attempt was lost.
             return !is_expected_denial(last_error)
                 && !last_error.ends_with(&Rejection::Forbidden.to_string());
         }
@@ -189,7 +193,9 @@ impl CallError for ProduceFailure {
 
 impl CallError for ConsumeFailure {
     fn access_signal(&self) -> AccessSignal {
-        AccessSignal::new(self.denial(), false)
+        // A read has no effect whose outcome could be unknown.
+        let is_unknown = false;
+        AccessSignal::new(self.denial(), is_unknown)
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others describe the records")]
@@ -219,7 +225,7 @@ impl CallError for GroupFailure {
 
 impl CallError for OnlineBackupError {
     fn is_outage(&self) -> bool {
-        !matches!(self, OnlineBackupError::Client(error) if !error.is_outage())
+        if let OnlineBackupError::Client(error) = self { error.is_outage() } else { true }
     }
 }
 

@@ -52,8 +52,11 @@ pub(crate) struct Embedder {
     /// Name of its lock and its key, which the next process on its host uses, too.
     name: String,
     host_history: Arc<Mutex<HostHistory>>,
+    /// `None` while the process does not hold its lock.
     lock_guard: Option<LockGuard>,
+    /// A watch that never fires, which the shutdown must close.
     watch: Option<Watch>,
+    /// `None` until it is opened, and in a run without partitions.
     manager: Option<Arc<PartitionManager>>,
     writes_in_flight: JoinSet<()>,
 }
@@ -97,7 +100,7 @@ impl Embedder {
         }
     }
 
-    /// Works until this future is dropped.
+    /// Works until this future is dropped. It never returns, so `T` can be any type.
     pub(crate) async fn work<T>(&mut self) -> T {
         while !self.actor.is_work_over() {
             if self.actor.is_active(Traffic::Log) {
@@ -117,6 +120,7 @@ impl Embedder {
         core::future::pending().await
     }
 
+    /// Takes the lock and opens the watch and the partition manager, unless the process has them already.
     async fn open_objects(&mut self) {
         let actor = &self.actor;
         let client = &self.client;
@@ -131,7 +135,7 @@ impl Embedder {
         }
     }
 
-    /// Reads from the node of its own process, once that has everything that is committed now.
+    /// Queries the node in its own process, as soon as that node has applied the current commit index.
     async fn read_locally(&self) -> Option<()> {
         let actor = &self.actor;
         let client = &self.client;
@@ -154,6 +158,7 @@ impl Embedder {
         Some(())
     }
 
+    /// Takes the lock without waiting. Reports a failure if the previous process should have released it, but has not.
     async fn take_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
         let released_at_ns = lock(&self.host_history).lock_released_at_ns.take();
@@ -168,7 +173,8 @@ impl Embedder {
         lock_result.ok()
     }
 
-    /// Begins to write a key and some records. The guard proves that the client needs no other request before them.
+    /// Begins to write a key and some records. The key is written only with the lock, because the client then
+    /// needs no other request first.
     fn begin_writes(&mut self) {
         let actor = &self.actor;
         if self.lock_guard.is_some() && actor.is_active(Traffic::Log) {
@@ -203,6 +209,7 @@ impl Embedder {
     pub(crate) async fn shut_down<T>(mut self, shutdown: impl Future<Output = T>) -> T {
         self.begin_writes();
         sleep(Duration::from_millis(1)).await;
+        // Discards the writes that have finished already.
         while self.writes_in_flight.try_join_next().is_some() {}
         if !self.writes_in_flight.is_empty() {
             self.actor.hit(Mark::ShutDownUnderLoad);
@@ -225,6 +232,7 @@ impl Embedder {
         output
     }
 
+    /// Checks that each object of the client fails at once after the shutdown. The arguments of the calls do not matter.
     async fn try_all_objects(mut self) {
         let actor = &self.actor;
         let client = &self.client;

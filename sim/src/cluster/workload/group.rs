@@ -36,7 +36,7 @@ pub(super) fn group_needs() -> Needs {
     Needs::Topic(FIRST_TOPIC.to_owned())
 }
 
-/// A recipe of the manual.
+/// A delivery guarantee, implemented as the manual describes it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Guarantee {
     /// The next call for records marks the earlier ones as processed.
@@ -49,13 +49,15 @@ enum Guarantee {
     ExternalStore,
 }
 
-/// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
+/// A database beside the cluster, which no restore rolls back: one row for each partition number.
 #[derive(Clone, Default)]
 struct ExternalDatabase(Arc<Mutex<SortedMap<u32, PartitionRow>>>);
 
 #[derive(Default)]
 struct PartitionRow {
+    /// The highest fencing token of any owner of the partition.
     token: LogIndex,
+    /// `None` until a member has stored a position.
     position: Option<RecordPosition>,
 }
 
@@ -91,6 +93,7 @@ struct ProcessedBatch {
 #[derive(Clone)]
 pub(super) struct Plan {
     guarantee: Guarantee,
+    /// Whether a group without a position starts at the latest offset, instead of the earliest.
     begins_at_end: bool,
     /// Whether the members start only when there is a backlog.
     starts_late: bool,
@@ -121,12 +124,8 @@ impl Plan {
                 actor.wait_until(actor.shape().faults_until / 2).await;
             }
             while actor.phase() < Phase::Drained {
-                sleep(if actor.is_work_over() {
-                    actor.random_millis(100, 300)
-                } else {
-                    actor.random_millis(100, 1500)
-                })
-                .await;
+                let restart_delay_ms_max = if actor.is_work_over() { 300 } else { 1500 };
+                sleep(actor.random_millis(100, restart_delay_ms_max)).await;
                 actor.wait_while_idle(Traffic::Log).await;
                 let client = actor.start_program();
                 if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
@@ -145,6 +144,7 @@ impl Plan {
             hand_over_within: REVOCATION_TIMEOUT,
             ..GroupSettings::default()
         });
+        // Once the work is over, large batches drain the backlog.
         options.records_max = match actor.pick([4, 20, 500]) {
             Some(records_max) if !actor.is_work_over() => records_max,
             Some(_) | None => 500,
@@ -164,6 +164,7 @@ impl Plan {
         })
     }
 
+    /// Joins the group and processes records, until the member leaves or crashes, or the backlog is drained.
     async fn participate(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
         let name = format!("member {}.{}", actor.program_id, actor.millis_elapsed());
         let join_request = GroupConsumer::join_with(
@@ -174,8 +175,10 @@ impl Plan {
         );
         let Ok(mut member) = actor.call_with(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
+        // The member leaves for an idle period, but stays after the work is over to drain the backlog.
         while actor.is_active(Traffic::Log) || actor.is_work_over() {
-            // The next call marks the last records as processed.
+            // The next call marks the last records as processed. That is reported only if they were processed well within
+            // the revocation timeout.
             if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
@@ -188,6 +191,7 @@ impl Plan {
                 .until_phase(Phase::Drained, actor.call_with(group_needs(), member.next_before_end()))
                 .await
             {
+                // The backlog is drained.
                 None => break,
                 Some(Ok(Some(records))) => {
                     let received_at = Instant::now();
@@ -196,6 +200,7 @@ impl Plan {
                         .await
                         .map(|position| ProcessedBatch { received_at, position });
                 }
+                // The call has returned no records, or has failed.
                 Some(Ok(None) | Err(_)) if actor.phase() >= Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.random_millis(20, 100)).await,
             }
@@ -217,7 +222,8 @@ impl Plan {
         }
     }
 
-    /// Processes all records of a batch, or its first ones. Returns the position after them.
+    /// Processes all records of a batch, or its first ones. Returns the position after them, or `None` if the commit is
+    /// rejected.
     async fn process(
         &self,
         actor: &Actor,
@@ -229,6 +235,7 @@ impl Plan {
         let record_count = batch.records.len();
         report_records(actor, partition, &batch.records);
         if actor.injects_fault_one_in(25) {
+            // The member takes so long that it can lose the partition meanwhile.
             sleep(REVOCATION_TIMEOUT * 2).await;
         }
         let is_partial = actor.injects_fault_one_in(4) && self.guarantee != Guarantee::ExternalStore;
@@ -289,7 +296,7 @@ impl Plan {
         Some(position)
     }
 
-    /// Rewinds the group as an operator does, if its records may come again, or else removes its members.
+    /// Acts as an operator: rewinds the group if the guarantee allows duplicates, and otherwise evicts its members.
     async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP_NAME, FIRST_TOPIC);
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
@@ -298,9 +305,10 @@ impl Plan {
                 .await;
             return;
         }
+        let partition_number = 0;
         if actor.one_in(3) {
             actor.call_ignoring_result(positions.delete()).await;
-        } else if let Ok(start) = positions.find(0, StartAt::Earliest).await {
+        } else if let Ok(start) = positions.find(partition_number, StartAt::Earliest).await {
             actor.call_ignoring_result(positions.store(&[start])).await;
         }
     }

@@ -48,7 +48,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
         }
         let resumes_at = Instant::now() + Duration::from_secs(1);
         actor.sleep_random_millis(1000, 1200).await;
-        // The end of the work cuts a pause short.
+        // The sleep above returns early once the work is over, but the deletion still needs its second.
         if actor.is_work_over() {
             sleep_until(resumes_at).await;
         }
@@ -56,7 +56,7 @@ pub(super) async fn fill_disks(actor: Actor, hides_growth: bool) {
             return;
         }
     }
-    // Nothing commits while the quorum awaits a state. The liveness rule checks such an outage.
+    // No deletion commits while the quorum is fetching a state. The liveness rule checks such an outage.
     if !was_deletion_answered {
         return;
     }

@@ -19,7 +19,7 @@ use crate::kit::faults::{Fault, Window};
 /// Interval between the requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 
-/// Requests the change of a fault until it is done or the fault ends.
+/// Requests the change that a planned fault stands for, until it is done or the fault's window ends.
 ///
 /// The removal of several voters is requested until the cluster has settled: a plan may yet move the last copy of a partition.
 pub(super) async fn request_operation(actor: Actor, window: Window) {
@@ -88,7 +88,7 @@ async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     sleep(actor.random_millis(20, 400)).await;
 }
 
-/// Requests the change of a fault. Returns `true` if the change is done.
+/// Requests the change that a planned fault stands for, once. Returns `true` if the change is done.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "most faults are no operations, and the rest is not possible now"
@@ -98,8 +98,9 @@ async fn request_change(client: &Client, fault: &Fault) -> Result<bool, ClientEr
     let role_of =
         |node: NodeId| members.members.iter().find(|member| member.node == node).map(|member| member.part);
     if let Fault::JointRemoval { nodes } = fault {
-        let members = nodes.iter().copied().filter_map(NodeId::new).filter(|node| role_of(*node).is_some());
-        let steps: Vec<Step> = members.map(Step::Remove).collect();
+        let remaining_nodes =
+            nodes.iter().copied().filter_map(NodeId::new).filter(|node| role_of(*node).is_some());
+        let steps: Vec<Step> = remaining_nodes.map(Step::Remove).collect();
         return if steps.is_empty() { Ok(true) } else { client.change_members(steps).await.map(|_| true) };
     }
     let Some(node) = fault.target().and_then(NodeId::new) else { return Ok(false) };

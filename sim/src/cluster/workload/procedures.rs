@@ -1,7 +1,7 @@
 //! An operator who follows the procedures of the manual, as fast as it allows.
 //!
 //! The operator sees only what the commands of the manual show, and takes each step as soon as its documented signal
-//! appears. Each comment that begins with a page and a heading names the source of the steps.
+//! appears. A comment that begins with "Manual:" names the page and the section that the steps come from.
 
 use core::fmt::Display;
 use core::time::Duration;
@@ -28,6 +28,14 @@ use crate::kit::faults::{Fault, Window};
 const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 /// Lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+/// Number of nodes that a join token may admit.
+const TOKEN_USES: u32 = 1;
+/// Timeout of a join that is expected to succeed.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of the joins around a loss of data.
+const SHORT_JOIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of the cluster's first CA, as opposed to the one that replaces it in a rotation.
+const FIRST_AUTHORITY: usize = 0;
 /// Name of a topic with a single replica.
 const SCRATCH_TOPIC: &str = "scratch";
 /// Lifetime of a token that expires during the run.
@@ -70,9 +78,10 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     if !client.members().await.is_ok_and(|members| members.members.len() == host_count) {
         return;
     }
+    let unused_host = actor.shape().nodes + 1;
     while !actor.is_work_over() {
-        if let Ok(token) = client.create_token(1, TOKEN_LIFETIME).await
-            && let Ok(welcome) = operator.enroll(&token, actor.shape().nodes + 1, BRIEF_TOKEN_LIFETIME).await
+        if let Ok(token) = client.create_token(TOKEN_USES, TOKEN_LIFETIME).await
+            && let Ok(welcome) = operator.enroll(&token, unused_host, SHORT_JOIN_TIMEOUT).await
         {
             actor.call_ignoring_result(client.cancel_join(welcome.node)).await;
         }
@@ -131,7 +140,7 @@ impl Operator {
         self.retry("one node is ready", || self.check_ready(host)).await;
     }
 
-    /// Operating, Readiness. Returns the hosts with their nodes.
+    /// Manual: Operating, "Readiness". Returns the number of each host with the ID of its node.
     async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
         let attempt = || async {
             let hosts = hosts_of(&self.client.members().await.map_err(error_text)?);
@@ -153,11 +162,11 @@ impl Operator {
         sleep(self.actor.random_millis(10, downtime_ms_max)).await;
     }
 
-    /// Operating, Restart a node.
+    /// Manual: Operating, "Restart a node".
     async fn rolling_restart(&self) {
         for (host, node) in self.wait_all_ready().await {
             let client = self.actor.open_client_at(address_of(host));
-            // The client learns the other members only after it has sent a query.
+            // The client learns the other members only after it has sent a query. It sends one unless faults still occur.
             let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
             let was_ready = self.wait_until_stoppable(node).await;
             self.stop_host_for_a_while(host).await;
@@ -193,7 +202,7 @@ impl Operator {
         self.retry("a node can be stopped", attempt).await
     }
 
-    /// Upgrading, Rolling upgrade.
+    /// Manual: Upgrading, "Rolling upgrade".
     async fn rolling_upgrade(&self) {
         for (host, _) in self.wait_all_ready().await {
             self.stop_host_for_a_while(host).await;
@@ -212,12 +221,12 @@ impl Operator {
     async fn create_token(&self) -> JoinToken {
         self.raise_feature_level().await;
         self.retry("a token is created", || async {
-            self.client.create_token(1, TOKEN_LIFETIME).await.map_err(error_text)
+            self.client.create_token(TOKEN_USES, TOKEN_LIFETIME).await.map_err(error_text)
         })
         .await
     }
 
-    /// Runs `join` on a host while `token sign` runs next to the CA key.
+    /// Does what the command `join` does on a host, while the command `token sign` keeps signing with the CA key.
     async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
         let peer_addresses = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
         // The token has quotes and a line break, as if it were pasted from a terminal.
@@ -228,7 +237,9 @@ impl Operator {
         let signing_loop = async {
             loop {
                 sleep(RETRY_INTERVAL * 3).await;
-                self.actor.call_ignoring_result(self.client.sign_pending_joins(authority(0))).await;
+                self.actor
+                    .call_ignoring_result(self.client.sign_pending_joins(authority(FIRST_AUTHORITY)))
+                    .await;
             }
         };
         let welcome = tokio::select! {
@@ -243,11 +254,11 @@ impl Operator {
         Ok(welcome)
     }
 
-    /// Joining, Join tokens. Starts a new node on an empty host.
+    /// Manual: Joining, "Join tokens". Starts a new node on an empty host.
     async fn join(&self, host: u64) {
         let attempt = || async {
             let token = self.create_token().await;
-            let welcome = self.enroll(&token, host, Duration::from_secs(60)).await.map_err(error_text)?;
+            let welcome = self.enroll(&token, host, JOIN_TIMEOUT).await.map_err(error_text)?;
             Ok((token, welcome))
         };
         let (token, welcome) = self.retry("a node has joined", attempt).await;
@@ -268,7 +279,7 @@ impl Operator {
             })
             .await;
         } else if self.actor.one_in(2)
-            && let Ok(brief_token) = self.client.create_token(1, BRIEF_TOKEN_LIFETIME).await
+            && let Ok(brief_token) = self.client.create_token(TOKEN_USES, BRIEF_TOKEN_LIFETIME).await
         {
             token = brief_token;
             reason = "expired";
@@ -279,7 +290,9 @@ impl Operator {
                 return;
             }
         }
-        match self.enroll(&token, self.actor.shape().nodes + 2, Duration::from_millis(600)).await {
+        // A scale-up may have used the first host after those of the shape.
+        let unused_host = self.actor.shape().nodes + 2;
+        match self.enroll(&token, unused_host, Duration::from_millis(600)).await {
             Ok(welcome) => {
                 self.report_violation(format!("a token that is {reason} has admitted node {}", welcome.node))
             }
@@ -288,7 +301,7 @@ impl Operator {
         }
     }
 
-    /// Joining, Replace a lost disk. No disk is given up while faults may make the signals stale.
+    /// Manual: Joining, "Replace a lost disk". No disk is wiped while faults may make the readiness reports stale.
     async fn replace_volumes(&self, hosts: &[u64]) {
         // Waits until the faults have ended.
         self.actor.until_phase(Phase::Quorum, core::future::pending::<()>()).await;
@@ -302,7 +315,8 @@ impl Operator {
             self.raise_feature_level().await;
             let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former_node).await;
             self.wait_all_ready().await;
-            self.command_host(host, HostCommand::Wipe(true));
+            let are_all_ready = true;
+            self.command_host(host, HostCommand::Wipe(are_all_ready));
             if self.actor.one_in(2) {
                 self.move_replica_to(former_node).await;
             }
@@ -310,7 +324,8 @@ impl Operator {
             if self.actor.one_in(4) {
                 // The new node is lost, too.
                 sleep(self.actor.random_millis(0, 1000)).await;
-                self.command_host(host, HostCommand::Wipe(false));
+                let are_all_ready = false;
+                self.command_host(host, HostCommand::Wipe(are_all_ready));
                 self.join(host).await;
             }
             if has_last_copy {
@@ -362,18 +377,20 @@ impl Operator {
                 return Err(format!("node {former_node} still has a replica of {other_partition}"));
             }
             self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(error_text)?;
+            // The next attempt confirms the deletion.
             Err("it was still there".to_owned())
         };
         self.retry("the topic of the former member is deleted", attempt).await;
     }
 
-    /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.
+    /// Starts to move a replica to a lost node, as an operator may who does not know of the loss.
     async fn move_replica_to(&self, node: NodeId) {
         let Ok((_, metadata)) = self.client.metadata().await else { return };
         let partitions_elsewhere = metadata
             .all_partitions()
             .filter(|(_, partition_record)| !partition_record.replicas.contains(&node));
         let Some((partition, partition_record)) = self.actor.pick(partitions_elsewhere) else { return };
+        // The node replaces the first replica.
         let target = partition_record.replicas.iter().copied().skip(1).chain([node]).collect();
         self.actor
             .call_ignoring_result(self.client.propose_metadata(Command::StartReassignment {
@@ -384,10 +401,10 @@ impl Operator {
             .await;
     }
 
-    /// Joining, Cancel a join. The node never starts.
+    /// Manual: Joining, "Cancel a join". The node never starts.
     async fn join_and_cancel(&self, host: u64) {
         let token = self.create_token().await;
-        let Ok(Welcome { node, .. }) = self.enroll(&token, host, Duration::from_secs(60)).await else {
+        let Ok(Welcome { node, .. }) = self.enroll(&token, host, JOIN_TIMEOUT).await else {
             return;
         };
         let check_listed = || async {
@@ -415,7 +432,7 @@ impl Operator {
         self.retry("the join is not listed", check_unlisted).await;
     }
 
-    /// Operating, Add a node.
+    /// Manual: Operating, "Add a node".
     async fn scale_up(&mut self) {
         self.wait_all_ready().await;
         let host = self.actor.shape().nodes + 1;
@@ -439,7 +456,7 @@ impl Operator {
         self.retry("the plan has ended", check_ended).await;
     }
 
-    /// Operating, Remove a node.
+    /// Manual: Operating, "Remove a node".
     async fn scale_down(&mut self, host: u64) {
         let hosts_and_nodes = self.wait_all_ready().await;
         let Some((_, node)) = hosts_and_nodes.into_iter().find(|(member_host, _)| *member_host == host)
@@ -461,13 +478,15 @@ impl Operator {
         else {
             return;
         };
-        match own_client.entries(&address_of(leader_host), LogIndex::new(1), 1).await {
+        let entries_max = 1;
+        match own_client.entries(&address_of(leader_host), LogIndex::new(1), entries_max).await {
             Ok(_) => self.report_violation(format!("node {node} can read the log after its removal")),
             Err(ClientError::Rejected(_)) => self.actor.hit(Mark::RemovedNodeRefused),
             Err(_) => {}
         }
     }
 
+    /// Marks a node as the only draining one, and waits until it has no replicas.
     async fn drain(&self, node: NodeId) {
         let Some(manager) = open_manager(&self.actor, &self.client, Phase::WorkOver).await else { return };
         let attempt = || async {
@@ -481,9 +500,10 @@ impl Operator {
                     })
                     .map(|(other, _)| other)
             });
-            if let Some(other) = mismarked_node {
-                manager.set_draining(other, other == node).await.map_err(error_text)?;
-                return Err(format!("node {other} was not marked"));
+            if let Some(mismarked_node) = mismarked_node {
+                let should_drain = mismarked_node == node;
+                manager.set_draining(mismarked_node, should_drain).await.map_err(error_text)?;
+                return Err(format!("node {mismarked_node} was not marked"));
             }
             match manager.with_metadata(|metadata| metadata.partitions_of(node).next()) {
                 Some(id) => Err(format!("it has partition {id}")),

@@ -40,7 +40,8 @@ impl Programs {
         if shape.has_partitions() {
             programs.extend(topic_programs(shape, new_restricted_actor));
         }
-        if app.coordinates() {
+        let has_key_value_store = app.coordinates();
+        if has_key_value_store {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
             programs.extend(
                 (0..shape.coordinators)
@@ -59,20 +60,20 @@ impl Programs {
         for window in scenario.faults.iter().cloned() {
             if window.fault.kind().is_request() {
                 programs.push(Box::pin(operator::request_operation(new_actor(), window)));
-            } else if window.fault == Fault::UnreadableState && app.coordinates() {
+            } else if window.fault == Fault::UnreadableState && has_key_value_store {
                 programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
-            } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
+            } else if matches!(window.fault, Fault::Divergence { .. }) && has_key_value_store {
                 programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
             } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. }) && uses_tokens {
                 programs.push(Box::pin(procedures::enroll_around_data_loss(new_actor(), window)));
-            } else if window.fault == Fault::Poison && app.coordinates() {
+            } else if window.fault == Fault::Poison && has_key_value_store {
                 programs.push(Box::pin(coordination::send_poison(new_actor(), window)));
             }
         }
         if shape.is_monitored {
             programs.push(Box::pin(monitor::poll_health(new_actor())));
         }
-        if shape.trial.is_some() && app.coordinates() {
+        if shape.trial.is_some() && has_key_value_store {
             programs.push(Box::pin(monitor::keep_lease(new_restricted_actor())));
         }
         if shape.has_long_session {
@@ -92,7 +93,7 @@ impl Programs {
         } else if shape.backs_up && scenario.world == WorldKind::Pure {
             new_actor().report(WorkloadEvent::Exempt(Exemption::BackupsAvoidLoss));
         }
-        if shape.has_embedder && scenario.world == WorldKind::Pure && app.coordinates() {
+        if shape.has_embedder && scenario.world == WorldKind::Pure && has_key_value_store {
             programs.push(Box::pin(embedder::redeploy(new_actor())));
         }
         Programs(programs)

@@ -44,10 +44,8 @@ impl Workload {
     pub(super) fn spawn(self, manager: &Arc<PartitionManager>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         for (index, actor) in self.0.into_iter().enumerate() {
-            let acks = match actor.pick([Acks::All, Acks::Leader, Acks::None]) {
-                Some(acks) if index == ANY_ACKS_PRODUCER => acks,
-                Some(_) | None => Acks::All,
-            };
+            let random_acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).expect("there are three");
+            let acks = if index == ANY_ACKS_PRODUCER { random_acks } else { Acks::All };
             let has_short_timeout =
                 index == HASTY_PRODUCER && actor.shape().has_hasty_producer && actor.shape().trial.is_none();
             let timeout = if actor.shape().has_defaults {
@@ -105,7 +103,7 @@ pub(super) fn random_partition(actor: &Actor, manager: &PartitionManager) -> Opt
 /// Writes a few records at a time: to one partition, by key, or round-robin.
 async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeout: Duration) {
     let linger = if actor.one_in(3) { actor.random_millis(1, 1000) } else { Duration::ZERO };
-    let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
+    let batch_bytes = actor.pick([1, 500, 20_000]).expect("there are three");
     let settings = ProducerSettings { acks, timeout, patience: linger, batch_bytes, batch_records: 3 };
     let mut producers = SortedMap::new();
     let mut sequence = 0;
@@ -133,7 +131,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
                 ));
             }
         }
-        // A partition without a leader does not stop the records of the others at once.
+        // A few sends may be pending, so that a leaderless partition does not block the other partitions at once.
         while pending_sends.len() > PENDING_RECORDS_MAX {
             if let Some(result) = pending_sends.join_next().await {
                 result.expect("sending does not panic");
@@ -154,12 +152,13 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
         if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
             sequence += 1;
             let record = Record { key: None, value: ordered_value(actor.program_id, sequence).into() };
+            let partition_number = Some(0);
             pending_sends.spawn(send(
                 actor.clone(),
                 Arc::clone(&producer),
                 FIRST_TOPIC.to_owned(),
                 Acks::All,
-                Some(0),
+                partition_number,
                 record,
             ));
         }
@@ -198,7 +197,7 @@ impl LastCommitted {
     }
 }
 
-/// Sends a record, and returns its place if it is committed.
+/// Sends a record to `partition`, or lets the producer choose one. Returns its partition and offset if it is committed.
 pub(super) async fn send(
     actor: Actor,
     producer: Arc<Producer>,
@@ -211,9 +210,9 @@ pub(super) async fn send(
     let sending = async {
         match partition {
             Some(partition) if actor.one_in(8) => {
-                let written = producer
-                    .send_batch(partition, OpaqueBatch::new(OPAQUE_FORMAT, 1, records::encode(&[record])))
-                    .await;
+                let record_count = 1;
+                let batch = OpaqueBatch::new(OPAQUE_FORMAT, record_count, records::encode(&[record]));
+                let written = producer.send_batch(partition, batch).await;
                 if written.is_ok() {
                     actor.hit(Mark::OpaqueWritten);
                 }
@@ -225,10 +224,11 @@ pub(super) async fn send(
     };
     let began_ns = actor.progress().now_ns;
     let started_at = Instant::now();
-    // The outer error goes to the checkers as usual. The inner one is reported below, with another requirement.
+    // `call_with` reports the outer error, which is a violation whenever the topic can commit. The inner error is
+    // reported below, and is a violation only while the leaders are steady.
     let call = async {
         match sending.await {
-            // The single attempt has failed, which only a change of the leader excuses.
+            // Without `Acks::All`, the producer does not retry, so a change of the leader can fail the record early.
             Err(error @ ProduceFailure::Unknown(_))
                 if acks != Acks::All && started_at.elapsed() < actor.timeout() =>
             {

@@ -1,4 +1,6 @@
-//! An operator who keeps changing the access policy, and clients with names who try everything meanwhile.
+//! An operator who keeps changing the access policy, and tenants who send all kinds of requests meanwhile.
+//!
+//! A tenant is a client whose certificate has a name, so that the policy can restrict or revoke it.
 //!
 //! The [checker](crate::cluster::checkers) decides which of their requests may succeed. Their writes to topics are invalid or
 //! change nothing, so the other programs are not disturbed while no policy is in effect.
@@ -11,7 +13,7 @@ use rivven_cluster::access::{ACCESS_CHANGES, Access, Grant, Permissions, Resourc
 use rivven_cluster::id::{LogIndex, Offset, PeerName};
 use rivven_cluster::kv::{Command, Operation, Query, Range, Scan, Test, Transaction};
 use rivven_cluster::node::{Caller, Rejection, Reply, Request};
-use rivven_cluster::partition::metadata::Command as Metadata;
+use rivven_cluster::partition::metadata::Command as MetadataCommand;
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
@@ -25,6 +27,13 @@ use crate::cluster::app::names::{PROGRAMS_CLIENT_NAME, TENANT_KEYS};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::world::identities::{Holder, credentials};
+
+/// Number of the cluster's first CA, as opposed to the one that replaces it in a rotation.
+const FIRST_ISSUER: usize = 0;
+/// Number of requests that a tenant sends before it fetches the members again.
+const REQUESTS_PER_ROUND: u32 = 8;
+/// The first of the [`TENANT_KEYS`] that belong to a barrier.
+const FIRST_BARRIER_KEY: &str = TENANT_KEYS[3].key;
 
 /// Returns the holder of a certificate for a name. `certificate_number` tells apart several with the same name.
 pub(super) fn certificate_holder(name: &str, certificate_number: u64) -> Holder {
@@ -48,8 +57,10 @@ fn tenants() -> [Holder; 3] {
 /// Returns whether the application passes the checks of restricted clients on to the key-value store.
 pub(super) fn is_supported_by(app: &impl Application) -> bool {
     let principal = program_identity().principal;
-    let grants = Grant::all(Access::Read, "");
-    app.coordinates()
+    let any_prefix = "";
+    let grants = Grant::all(Access::Read, any_prefix);
+    let has_key_value_store = app.coordinates();
+    has_key_value_store
         && app.machine().authorizer().query(&Permissions::new(&principal, &grants), b"key").is_ok()
 }
 
@@ -65,7 +76,7 @@ async fn keep_changing_policy(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     while actor.phase() < Phase::Healed {
         let tenant = actor.pick(tenants()).expect("there are tenants");
-        let revocation = match credentials(tenant, 0).sender().certificate {
+        let revocation = match credentials(tenant, FIRST_ISSUER).sender().certificate {
             Some(certificate) if actor.one_in(2) => Revocation::Certificate(certificate),
             Some(_) | None => Revocation::Name(tenant.principal),
         };
@@ -90,6 +101,7 @@ async fn keep_changing_policy(actor: Actor) {
 fn random_grants(actor: &Actor) -> Vec<Grant> {
     let mut grants = Vec::new();
     for resource in [Resource::Key, Resource::Lock, Resource::Group, Resource::Topic] {
+        // The empty prefix covers all names, and "none" covers no topic. The others cover some of the tenants' keys.
         let prefixes =
             if resource == Resource::Topic { &["", "", "none"][..] } else { &["", "t/a/", "t/a/0", "t/b/"] };
         for _ in 0..actor.below(3) {
@@ -113,6 +125,7 @@ async fn act_as_removed_nodes(actor: Actor) {
         let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
         let Some(removed_node) = actor.pick(members.removed.iter().copied()) else { continue };
         let Some(address) = address else { continue };
+        // A request for the state machine, and one for the Raft log. Their arguments do not matter.
         let requests = [
             Request::Query { query: TENANT_KEYS[0].key.into() },
             Request::Entries { from: LogIndex::new(2), limit: 1 },
@@ -170,11 +183,11 @@ impl Tenant {
             };
             let addresses: Vec<PeerName> =
                 members.members.into_iter().filter_map(|member| member.address).collect();
-            for _ in 0..8 {
+            for _ in 0..REQUESTS_PER_ROUND {
                 let Some(address) = actor.pick(&addresses) else { break };
-                if let Some(Some(Reply::Rejected(Rejection::Denied(_)))) =
-                    actor.until_phase(Phase::WorkOver, self.send_random_request(address)).await
-                {
+                let reply =
+                    actor.until_phase(Phase::WorkOver, self.send_random_request(address)).await.flatten();
+                if matches!(reply, Some(Reply::Rejected(Rejection::Denied(_)))) {
                     actor.hit(Mark::PermissionDenied);
                 }
                 actor.sleep_random_millis(1, 80).await;
@@ -183,37 +196,42 @@ impl Tenant {
         }
     }
 
-    /// Sends one request to one node.
+    /// Sends one request to one node. Returns `None` if there is no reply.
     async fn send_random_request(&mut self, address: &PeerName) -> Option<Reply> {
-        let request = match (self.actor.below(12), self.session) {
-            // The requests that need a session open one first.
-            (0, _) | (1..5, None) => return self.open_session(address).await,
-            (1..4, Some(session)) => {
+        let request = match self.actor.below(12) {
+            0 => return self.open_session(address).await,
+            1..4 => {
+                let Some(session) = self.session else { return self.open_session(address).await };
                 self.last_sequence += 1;
                 let ticket = Ticket { session, number: self.last_sequence, oldest: self.last_sequence };
                 Request::Propose(Proposal::Once { ticket, command: self.random_command() })
             }
-            // A client with another name must not use the session.
-            (4, Some(session)) => {
+            4 => {
+                let Some(session) = self.session else { return self.open_session(address).await };
+                // A client with another name must not be able to use the session.
                 return self.rival_client.request(address, renewal_request(session)).await.ok();
             }
-            (5, _) => Request::Propose(Proposal::Command(self.random_command())),
-            (6 | 7, _) => Request::Query { query: self.random_query() },
-            (8, _) => Request::QueryStale { query: self.random_query() },
-            (9, _) => Request::Status,
+            5 => Request::Propose(Proposal::Command(self.random_command())),
+            6 | 7 => Request::Query { query: self.random_query() },
+            8 => Request::QueryStale { query: self.random_query() },
+            9 => Request::Status,
             _ => return self.use_topic().await,
         };
         self.client.request(address, request).await.ok()
     }
 
-    /// Opens a session, whose ID the rival guesses before it is applied.
+    /// Opens a session. Meanwhile, the rival tries to renew it with a guessed ID: the next index of the log.
     async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
         let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
-        let guessed_renewal =
-            self.actor.has_access_control().then(|| renewal_request(self.actor.progress().last_index.next()));
-        let (reply, _) = tokio::join!(biased; self.client.request(address, open_request), async {
-            self.rival_client.request(address, guessed_renewal?).await.ok()
-        });
+        let guessed_session =
+            self.actor.has_access_control().then(|| self.actor.progress().last_index.next());
+        let rival_renewal = async {
+            if let Some(session) = guessed_session {
+                // The checker judges the reply.
+                _ = self.rival_client.request(address, renewal_request(session)).await;
+            }
+        };
+        let (reply, ()) = tokio::join!(biased; self.client.request(address, open_request), rival_renewal);
         if let Ok(Reply::Opened { session }) = reply {
             self.session = Some(session);
         }
@@ -229,10 +247,12 @@ impl Tenant {
             0 => Range::prefix(
                 self.actor
                     .pick(["t/", "t/a/", "rivven/barrier/4/t/", "rivven/position/t"])
-                    .unwrap_or_default(),
+                    .expect("there are prefixes"),
             ),
+            // Spans two of the prefixes that grants name.
             1 => Range::between("t/a/1", "t/b/1"),
-            2 => Range::between(TENANT_KEYS[3].key, "rivven/barrier/4/t/c"),
+            // Spans the keys of two barriers.
+            2 => Range::between(FIRST_BARRIER_KEY, "rivven/barrier/4/t/c"),
             _ => Range::key(self.random_key()),
         }
     }
@@ -267,13 +287,14 @@ impl Tenant {
         let (_, metadata) = self.unrestricted_client.metadata().await.ok()?;
         let (partition, partition_record) = self.actor.pick(metadata.all_partitions())?;
         let address = &metadata.node(partition_record.leader?)?.address;
-        let ask = |ask| Request::Ask { partition, epoch: None, ask };
+        let plain_request =
+            |partition_request| Request::Ask { partition, epoch: None, ask: partition_request };
         let question = match self.actor.below(5) {
             0 => {
                 // No topic has this version, so the command changes nothing.
                 let topic = partition.topic;
                 let version = u32::MAX;
-                let stale_command = Metadata::ConfigureTopic {
+                let stale_command = MetadataCommand::ConfigureTopic {
                     topic,
                     version,
                     min_in_sync: None,
@@ -288,6 +309,7 @@ impl Tenant {
             }
             1 => {
                 let timeout = Duration::from_secs(1);
+                // These bytes are no valid batch, so nothing is appended.
                 let records = "invalid".into();
                 Question::Plain(PartitionRequest::Produce(Produce {
                     acks: Acks::All,
@@ -297,10 +319,15 @@ impl Tenant {
                     records,
                 }))
             }
+            // No record is before offset 0, so nothing is deleted.
             2 => Question::Delete(Offset::new(0)),
             _ => {
-                let offsets =
-                    self.unrestricted_client.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
+                // Reads at the end of the log, so that the request waits for new records.
+                let offsets = self
+                    .unrestricted_client
+                    .request(address, plain_request(PartitionRequest::Offsets))
+                    .await
+                    .ok()?;
                 let Reply::Told(Ok(Answer::Offsets { end, .. })) = offsets else { return None };
                 Question::Plain(PartitionRequest::Consume(Consume {
                     from: end,
@@ -310,12 +337,13 @@ impl Tenant {
                 }))
             }
         };
+        // An exchange is the request that can carry several questions. A deletion cannot be sent without one.
         let needs_exchange = matches!(question, Question::Delete(_));
         let request = if self.actor.has_access_control() && (self.actor.one_in(2) || needs_exchange) {
             let exchange_session = self.actor.below(u64::MAX);
             Request::exchange_of(exchange_session, partition, partition_record.leader_epoch, question)
         } else {
-            ask(question.plain())
+            plain_request(question.plain())
         };
         self.client.request(address, request).await.ok()
     }

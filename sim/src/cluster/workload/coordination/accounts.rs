@@ -21,7 +21,7 @@ use crate::cluster::scenario::conditions::Traffic;
 use crate::cluster::workload::actor::{Actor, random_lifetime};
 use crate::cluster::world::names::Names;
 
-/// Keys before and after those of the recipes. A deletion of the range between them must spare the recipes.
+/// Keys before and after those of the recipes (locks, elections and so on). A deletion of the range between them must spare the recipes.
 const BEFORE_RECIPES: &str = "p";
 const AFTER_RECIPES: &str = "s";
 
@@ -54,7 +54,7 @@ pub(super) async fn run_accountant(
         has_transacted: false,
     };
     let mut values = (0..).map(|count| Bytes::from(format!("{instance_id:x}.{count}")));
-    let mut next_value = || values.next().unwrap_or_default();
+    let mut next_value = || values.next().expect("the range is endless");
     while actor.millis_elapsed() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
         accountant.read_without_index().await;
@@ -73,6 +73,7 @@ pub(super) async fn run_accountant(
             5 if actor.one_in(8) => return actor.call_ignoring_result(session.end()).await,
             5 => actor.call_ignoring_result(session.renew()).await,
             12 => accountant.write_and_read_the_past(next_value()).await,
+            // The rolls 6 to 11.
             _ => {
                 // Several commands of the session are in flight at once.
                 let transact = |value| accountant.transact(&session, value);
@@ -101,21 +102,27 @@ impl Accountant<'_> {
 
     /// Draws a condition on an account. It mostly holds, unless another program has changed the account.
     fn random_test(&self, key: &Bytes) -> Test {
-        match (self.known_accounts.get(key), self.actor.below(9)) {
-            (_, 8) => Test::Version(self.actor.below(3)),
-            // These two are expected to fail.
-            (None, 0) => Test::Present,
-            (Some(_), 0) => Test::Absent,
-            (None, _) => Test::Absent,
-            (Some(_), 1) => Test::Present,
-            (Some(entry), 2) => Test::Value(entry.value.clone()),
-            (Some(entry), 3) => Test::CreatedAt(entry.created),
-            (Some(entry), 4) => Test::UnchangedAfter(entry.modified),
-            (Some(entry), _) => Test::ModifiedAt(entry.modified),
+        let roll = self.actor.below(9);
+        if roll == 8 {
+            return Test::Version(self.actor.below(3));
+        }
+        let is_meant_to_fail = roll == 0;
+        let Some(entry) = self.known_accounts.get(key) else {
+            return if is_meant_to_fail { Test::Present } else { Test::Absent };
+        };
+        if is_meant_to_fail {
+            return Test::Absent;
+        }
+        match roll {
+            1 => Test::Present,
+            2 => Test::Value(entry.value.clone()),
+            3 => Test::CreatedAt(entry.created),
+            4 => Test::UnchangedAfter(entry.modified),
+            _ => Test::ModifiedAt(entry.modified),
         }
     }
 
-    /// Checks whether the program has read the accounts at an index. There is none before the first transaction.
+    /// Checks whether the program has seen the store after its first transaction. Earlier reads have the index 0.
     fn has_seen_history(&self) -> bool {
         self.known_index > LogIndex::default()
     }
@@ -156,13 +163,14 @@ impl Accountant<'_> {
         transaction.then(scan()).otherwise(scan())
     }
 
-    /// Sends a transaction, or none in a third of the cases. Returns the accounts after it.
+    /// Sends a transaction, or none in a third of the cases. Returns the accounts after it, or `None` if it has no result.
     async fn transact(&self, session: &ClientSession, value: Bytes) -> Result<Option<Page>, ClientError> {
         let actor = self.actor;
         if actor.one_in(3) {
             return Ok(None);
         }
         let is_in_session = !actor.one_in(3);
+        // Outside a session, asking for session-owned keys is a mistake, so it is rare there.
         let is_session_owned = actor.one_in(if is_in_session { 3 } else { 30 });
         let transaction = self.random_transaction(value, is_session_owned);
         let commit_index_before = actor.progress().commit_index;
@@ -193,7 +201,8 @@ impl Accountant<'_> {
         Ok(page)
     }
 
-    /// Sends a transaction that fails after its write if the history is compacted. Then it must have no effect.
+    /// Sends a transaction that writes a key and then scans at index 1. The scan fails if the history is compacted, and then
+    /// the write must have no effect.
     async fn write_and_read_the_past(&self, value: Bytes) {
         if !self.has_transacted || self.keys.has_prefix() {
             return;
@@ -225,7 +234,7 @@ impl Accountant<'_> {
         };
         let range = self.keys.range_in_store(self.keys.accounts_range());
         let range_and_page = (range, self.keys.page_in_store(page.clone()));
-        if at.is_none() {
+        if !reads_past {
             actor.claim(window, range_and_page.clone(), |(range, page), state| {
                 Some(is_first_page_of(page, &state.entries(range)?))
             });
@@ -244,6 +253,7 @@ impl Accountant<'_> {
         let key = keys.random_account(actor);
         let stored_key = keys.key_in_store(&key);
         let range = keys.range_in_store(keys.accounts_range());
+        // Only runs with deliberate mistakes have stale reads.
         if actor.shape().blunders && actor.one_in(3) {
             return self.read_stale(stored_key).await;
         }
@@ -268,6 +278,7 @@ impl Accountant<'_> {
                 let entries = actor.call(keys.client.range(keys.accounts_range())).await.ok()?;
                 let entries: Vec<_> =
                     entries.into_iter().map(|(key, entry)| (keys.key_in_store(&key), entry)).collect();
+                // `or` returns the value of a knob, or its argument if the run has not lowered the knob.
                 let exceeds_key_limit = entries.len() > Knob::ScanKeys.or(usize::MAX);
                 let has_byte_limit = Knob::ScanBytes.or(usize::MAX) < usize::MAX;
                 let has_pages = exceeds_key_limit || has_byte_limit;

@@ -47,7 +47,7 @@ struct Participant<'a> {
     name: String,
 }
 
-/// Takes part until the lease is lost. `instance_id` is unique in the run.
+/// Takes part until the lease is lost, mostly in the first of the `recipes`. `instance_id` is unique in the run.
 pub(super) async fn participate(actor: &Actor, client: &Client, instance_id: u64, recipes: [Recipe; 2]) {
     let Ok(lease) = actor.call(Client::lease(client, random_lifetime(actor))).await else { return };
     if actor.one_in(4) {
@@ -67,8 +67,13 @@ impl Participant<'_> {
     async fn run(&self, recipes: [Recipe; 2]) {
         let actor = self.actor;
         let mut barrier_round = 0_u64;
-        while actor.is_active(Traffic::Log) && self.observe_lease() && !actor.one_in(30) {
-            let recipe = if actor.one_in(3) { recipes[1] } else { recipes[0] };
+        let [main_recipe, other_recipe] = recipes;
+        while actor.is_active(Traffic::Log) && self.observe_lease() {
+            let quits = actor.one_in(30);
+            if quits {
+                break;
+            }
+            let recipe = if actor.one_in(3) { other_recipe } else { main_recipe };
             let (queue, grant_rule) = match recipe {
                 Recipe::Lock if actor.one_in(3) => (Queue::Lock, GrantRule::Shared),
                 Recipe::Lock => (Queue::Lock, GrantRule::First),
@@ -95,7 +100,7 @@ impl Participant<'_> {
     fn observe_lease(&self) -> bool {
         let Some(remaining) = self.lease.remaining() else { return false };
         let valid_until_ns =
-            self.actor.progress().now_ns + u64::try_from(remaining.as_nanos()).unwrap_or_default();
+            self.actor.progress().now_ns + u64::try_from(remaining.as_nanos()).expect("a lease is short");
         self.actor.observe(Observation::LeaseReliance {
             session: self.lease.session().id(),
             until: valid_until_ns,
@@ -103,7 +108,7 @@ impl Participant<'_> {
         true
     }
 
-    /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
+    /// Waits until the queue grants it a place. Some participants give up: by the lease's timeout, or by dropping the call.
     async fn acquire_place(&self, queue: Queue, grant_rule: GrantRule) -> Result<LockGuard, ClientError> {
         let actor = self.actor;
         let wait_timeout = self.actor.random_millis(1, 200);
@@ -157,6 +162,7 @@ impl Participant<'_> {
         tenure.until = actor.progress().now_ns;
         actor.observe(Observation::Held(tenure));
         self.observe_lease();
+        // If none of these cases applies, the guard is merely dropped.
         if actor.injects_fault_one_in(8) {
             actor.crash(self.client);
         } else if actor.one_in(12) {
@@ -200,7 +206,7 @@ impl Participant<'_> {
         let entries =
             self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;
         let (own_key, own_entry) =
-            entries.iter().find(|(_, own_entry)| own_entry.created.value() == guard.token())?;
+            entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
         let (waiter_key, _) =
             self.actor.pick(entries.iter().filter(|(_, other)| other.created > own_entry.created))?;
         let eviction = Transaction::new()
@@ -210,7 +216,7 @@ impl Participant<'_> {
         Some(())
     }
 
-    /// Looks up the key that stands for a guard in its queue.
+    /// Looks up the key that stands for a guard in its queue. The guard's token is the index at which that key was created.
     async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
         let entries =
             self.actor.call(self.client.range(Range::prefix(queue.prefix(RECIPE_NAME)))).await.ok()?;

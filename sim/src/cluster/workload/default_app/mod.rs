@@ -30,6 +30,8 @@ use crate::cluster::scenario::conditions::{OnDisk, Program};
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::storage::block_device::Device;
 
+/// The state machine version that introduces the ledger, in an upgrade from the key-value store alone.
+const VERSION_AFTER_MAP_UPGRADE: u16 = 2;
 /// Reserve on the disk of a database, in bytes.
 pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024;
 
@@ -37,6 +39,7 @@ pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct DefaultApp {
     program: Program,
+    /// Number of keys that all clients share.
     shared_keys: u64,
     value_bytes_max: u64,
     sets_alarms: bool,
@@ -63,12 +66,13 @@ impl DefaultApp {
             (Program::Ledger | Program::LedgerUpgrade, _) => {
                 Binary::LedgerRelease2(WithMap::new(Typed::default()))
             }
-            (Program::MapUpgrade, _) => {
-                Binary::LedgerRelease2(WithMap::new(Typed::default()).machine_since(2))
-            }
+            (Program::MapUpgrade, _) => Binary::LedgerRelease2(
+                WithMap::new(Typed::default()).machine_since(VERSION_AFTER_MAP_UPGRADE),
+            ),
         }
     }
 
+    /// Returns a value that is unique to a call, padded to a random length.
     fn random_value(&self, ticket: Ticket, rng: &mut Stream) -> Bytes {
         let mut value = format!("{}.{}", ticket.client, ticket.operation);
         let length = to_usize(rng.below(self.value_bytes_max));
@@ -85,7 +89,8 @@ impl Application for DefaultApp {
     type Memory = SortedMap<Bytes, Bytes>;
 
     fn machine(&self) -> Self::Machine {
-        self.machine_of(1)
+        let first_release = 1;
+        self.machine_of(first_release)
     }
 
     fn releases(&self) -> u16 {
@@ -113,7 +118,8 @@ impl Application for DefaultApp {
         let machine_with_map = WithMap::new(
             stored_machine.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate),
         );
-        let first_ledger_version = if self.program == Program::MapUpgrade { 2 } else { 1 };
+        let first_ledger_version =
+            if self.program == Program::MapUpgrade { VERSION_AFTER_MAP_UPGRADE } else { 1 };
         Ok(IndirectMachine::new(Binary::OnDisk(machine_with_map.machine_since(first_ledger_version))))
     }
 
@@ -182,6 +188,7 @@ impl Application for DefaultApp {
         Call::Command(command.encode())
     }
 
+    /// Remembers the value that an answer shows, as the expected value of a later compare-and-set.
     fn told(&self, last_seen_values: &mut Self::Memory, call: &Call, answer: &[u8]) {
         let Some(command) = as_command(call) else { return };
         let Ok(answer) = Answer::decode(answer) else { return };
@@ -216,6 +223,7 @@ impl Application for DefaultApp {
         Answer::decode(answer).ok().map(|answer| format!("{answer:?}"))
     }
 
+    /// Describes a call of the key-value store as an operation on a register, for the linearizability checker.
     fn register(&self, call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall> {
         let to_text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let answer = answer.and_then(|answer| Answer::decode(answer).ok());
@@ -238,6 +246,7 @@ impl Application for DefaultApp {
         Some(RegisterCall { key: to_text(&key), action })
     }
 
+    /// Allows the coordination workload, because each release has the key-value store.
     fn coordinates(&self) -> bool {
         true
     }

@@ -1,7 +1,8 @@
 //! The [ledger](crate::cluster::app::ledger) as a [`Database`], on redb.
 //!
 //! It runs the code of the ledger in memory, so that the two can be compared. Its rows are short slices of the ledger's
-//! snapshot, so that a transfer takes several chunks. The rows of the [hoarders](crate::cluster::workload) follow them.
+//! snapshot, so that a transfer takes several chunks. After them come the large rows of the hoarders, the clients that
+//! fill the disks.
 
 use core::time::Duration;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -31,10 +32,11 @@ const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
 const JOURNAL: TableDefinition<u64, &[u8]> = TableDefinition::new("journal");
 /// Length of a row's value, in bytes.
 const ROW_BYTES: usize = 16;
-/// The commands that add a large row, and that delete all such rows. The ledger in memory ignores them.
+/// The command that adds a large row. The ledger in memory ignores it.
 pub(in crate::cluster::workload) const HOARD: &[u8] = b"hoard";
+/// The command that deletes all large rows. The ledger in memory ignores it.
 pub(in crate::cluster::workload) const DISCARD: &[u8] = b"discard";
-/// Like `HOARD`, but `grows` overlooks it, as its default would.
+/// Like [`HOARD`], but [`Database::grows`] wrongly returns `false` for it.
 pub(in crate::cluster::workload) const HIDDEN_HOARD: &[u8] = &[b'h'; 800];
 /// First byte of the key of a hoarder's row.
 const HOARD_KEY_PREFIX: &[u8] = &[0xff];
@@ -53,11 +55,13 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     open_transaction: Option<WriteTransaction>,
     database: redb::Database,
     disk: Device,
+    /// Whether another node fetches the database as a file, instead of row by row.
     copies_file: bool,
+    /// Tracks how much old data the open views retain.
     retention: Retention,
-    /// The state with the open transaction; `None` until it is read from the rows.
+    /// The ledger, including the changes that are not committed yet; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
-    /// The version under which `ledger` has changed, if it differs from the rows.
+    /// The state machine version of the last change to `ledger`; `None` if the rows are up to date.
     dirty_version: Option<u16>,
 }
 
@@ -74,9 +78,11 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             ledger: None,
             dirty_version: None,
         };
+        // Creates the table, so that a view can open it.
         store.transaction()?.open_table(ROWS)?;
+        let no_journal_changes = &[];
         let sync = false;
-        store.commit(&[], sync)?;
+        store.commit(no_journal_changes, sync)?;
         Ok(store)
     }
 
@@ -108,7 +114,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         context: &Context,
         mutate: impl FnOnce(&mut Typed<Ledger<RELEASE>>) -> T,
     ) -> DatabaseResult<T> {
-        // A call on a large database misses the cache, so it can fail on one node only.
+        // Reads a byte from the disk, as a cache miss of a large database would. So a disk fault can fail the call on one node.
         self.disk.read(0, &mut [0])?;
         self.dirty_version = Some(context.version);
         let ledger = self.ledger()?;
@@ -121,6 +127,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     fn write_ledger_rows(&mut self, version: u16) -> DatabaseResult<()> {
         let state = [&version.to_le_bytes()[..], &self.ledger()?.state().save(version)].concat();
         let mut rows = self.transaction()?.open_table(ROWS)?;
+        // Deletes the ledger's old rows, and leaves those of the hoarders.
         rows.retain_in(..HOARD_KEY_PREFIX, |_, _| false)?;
         for (row_index, chunk) in (0_u16..).zip(state.chunks(ROW_BYTES)) {
             rows.insert(&row_index.to_be_bytes()[..], chunk)?;
@@ -147,7 +154,8 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         } else if command == DISCARD {
             self.transaction()?.open_table(ROWS)?.retain_in(HOARD_KEY_PREFIX.., |_, _| false)?;
         }
-        Ok(self.change_ledger(context, |ledger| ledger.try_apply(context, command))??)
+        let apply_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
+        Ok(apply_result?)
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -243,6 +251,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 /// A read transaction.
 struct LedgerView<const RELEASE: u16> {
     transaction: ReadTransaction,
+    /// The view's share of the [`Retention`] accounting.
     age: Arc<ViewAge>,
 }
 

@@ -27,13 +27,15 @@ pub(super) struct Consumers(SortedMap<(String, u32), CheckedConsumer>);
 /// A consumer, with the offset of the record that it must return next.
 struct CheckedConsumer {
     consumer: Consumer,
+    /// What must be available for its calls to succeed: its topic.
     needs: Needs,
+    /// `None` before the first read or seek, and after a discontinuity.
     expected_offset: Option<Offset>,
-    /// Partition of the offset to which it has last moved. The topic may have been replaced since.
+    /// The partition in which it has last sought an offset. The topic may have been replaced since.
     seek_partition: Option<PartitionId>,
     /// An offset up to which it may delete records, once their producers have stopped retrying.
     committed_sample: Option<CommittedOffset>,
-    /// The first record of a recent read.
+    /// The first record of a recent read, whose timestamp a search can look for.
     sampled_record: Option<SampledRecord>,
     /// Offsets at which the batches that it has read begin or end.
     batch_boundaries: BTreeSet<(PartitionId, Offset)>,
@@ -71,6 +73,7 @@ impl Consumers {
                 sampled_record: None,
                 batch_boundaries: BTreeSet::new(),
             });
+        // A consumer without a position yet reads instead of making a call that needs one.
         match (actor.below(20), Consumer::position(&checked_consumer.consumer).cloned()) {
             (0, Some(position)) => checked_consumer.consumer = Consumer::resume(manager, &topic, position),
             (1, Some(position)) => {
@@ -89,7 +92,8 @@ impl Consumers {
     }
 }
 
-/// Checks whether all records of the run are written at the feature level of fencing and tombstones.
+/// Checks whether all records of the run are written at the feature level `FENCING`. From that level on, a tombstone
+/// remembers the producers of deleted records, so that a retry is still recognized.
 fn has_fencing(actor: &Actor, manager: &PartitionManager) -> bool {
     !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
@@ -170,7 +174,8 @@ impl CheckedConsumer {
         }
     }
 
-    /// Claims that a deletion has left no whole batch before its offset. After an unclean election, the batches may be others.
+    /// Claims that a deletion has left no whole batch before `delete_before`. An unclean election excuses that, because it
+    /// can replace the batches that the consumer has read.
     fn claim_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
         let mut earlier_boundaries =
             self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
@@ -221,7 +226,7 @@ impl CheckedConsumer {
         if let Some(partition) = self.consumer.partition()
             && target < found_offset
         {
-            // Only the start of the log takes a search beyond its record.
+            // A search ends after its target only if the target was deleted. The result is then the start of the log.
             actor.report_response(ClientResponse::Trimmed { partition, start: found_offset });
         }
         if let Some(target_batch_start) = target_batch_start
@@ -291,7 +296,7 @@ impl CheckedConsumer {
                         actor.report_response(ClientResponse::Trimmed { partition, start })
                     }
                     Some(Discontinuity::Differs { .. }) => {
-                        // An offset that was sought in a topic which has been replaced since says nothing about this one.
+                        // If the last seek was in a topic that has been replaced since, the mismatch is no divergence.
                         let seek_partition = self.seek_partition.take();
                         if seek_partition.is_none_or(|sought_partition| sought_partition == partition) {
                             actor.report_response(ClientResponse::Diverged(partition));

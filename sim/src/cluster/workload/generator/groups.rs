@@ -27,7 +27,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     let group_name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), group_name, FIRST_TOPIC);
     let window = actor.linearization_window();
-    // The group of the other programs is only read.
+    // The group of the other programs gets only the first three choices, which read.
     let choice_count = if group_name == GENERATOR_GROUP { 8 } else { 3 };
     match actor.below(choice_count) {
         0 => {
@@ -69,7 +69,7 @@ async fn delete(actor: &Actor, group: &GroupPositions) -> CallResult {
     actor.claim(window, had_positions, |had_positions, state| {
         Some(stored_positions(state, GENERATOR_GROUP)?.is_empty() != *had_positions)
     });
-    // A member may add other partitions between the call's read and its deletions.
+    // Only partition 0 is checked: a member may add other partitions between the call's read and its deletions.
     actor.claim(window, had_positions, |_, state| {
         Some(!stored_positions(state, GENERATOR_GROUP)?.contains_key(&0))
     });
@@ -156,7 +156,8 @@ fn claim_stored(actor: &Actor, when: When, position: RecordPosition) {
     });
 }
 
-/// Returns the stored positions of a group in a state of the model, by partition number.
+/// Returns the stored positions of a group in a state of the model, by partition number. Returns `None` if the model does
+/// not know them.
 fn stored_positions(state: &State, group: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
     let keys = GroupKeys::new(group, FIRST_TOPIC);
     let entries = state.entries(&keys.positions())?;

@@ -43,7 +43,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
             });
         }
         7 => {
-            // The client remembers the level, which a restore can lower.
+            // Any earlier state may explain a success: the client remembers the level, even after a restore has lowered it.
             actor.call(client.raise_feature_level()).await.ok()?;
             actor.claim(When::ANY_SO_FAR, (), |(), state| {
                 Some(state.metadata.feature_level() >= TRANSACTIONS)
@@ -55,6 +55,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     Some(())
 }
 
+/// Writes a unique value: with `put`, as a raw command with or without a session, or with a compare-and-set.
 async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
@@ -104,7 +105,7 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
     Some(())
 }
 
-/// Takes a lock of the generator, and gives it up together with its lease, or alone.
+/// Takes a lock that only the generator uses. Then releases it, or ends its lease.
 async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     const LOCK_NAME: &str = "spare";
     let window = actor.linearization_window();

@@ -45,6 +45,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
         0..6 => apply(caller).await?,
         6 | 7 => _ = checked_query(actor, ledger, actor.draw(Query::draw)).await?,
         8 | 9 => {
+            // Only a watch uses the argument of the query.
             let seen_total = checked_query(actor, ledger, Query::Deposited(0)).await?;
             let window = actor.linearization_window();
             let query = Query::Deposited(seen_total);
@@ -104,7 +105,7 @@ async fn apply(caller: &mut Caller) -> CallResult {
             Some(state.accounts.as_ref()?.last == *expected)
         });
     }
-    // A deposit is unique, so it must be at no other index.
+    // The amount of a deposit is unique, so no state may have applied it except at the acknowledged index.
     if matches!(command, Command::Deposit(..)) {
         actor.claim(When::Never, applied, move |applied, state| {
             let (index, last_command, _) = state.accounts.as_ref()?.last.as_ref()?;

@@ -21,10 +21,12 @@ use crate::cluster::workload::admin::create_unreplicated;
 use crate::cluster::workload::records::random_partition;
 use crate::cluster::world::identities::node_id;
 
+/// The format of a batch whose format does not matter.
+const ANY_FORMAT: u8 = 1;
 /// An ID that no node of a run has.
 const UNKNOWN_NODE: u64 = 9999;
 
-/// A call that must fail. The functions that make one return `None` if its outcome is unknown.
+/// The outcome of a call that must fail. The functions below return `None` if they could not make or judge their call.
 struct Attempt {
     /// What was sent.
     description: String,
@@ -84,7 +86,8 @@ async fn send_operator_request(actor: &Actor, client: &Client) -> Option<Attempt
         3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
         4 => return Some(Attempt::new("a client's snapshot", client.snapshot(&address).await.is_ok())),
         _ => {
-            let token = client.create_token(1, random_lifetime(actor)).await;
+            let uses = 1;
+            let token = client.create_token(uses, random_lifetime(actor)).await;
             return Some(Attempt::new("a client's request for a token", token.is_ok()));
         }
     };
@@ -97,6 +100,7 @@ async fn change_members(actor: &Actor, operator: &Client) -> Option<Attempt> {
     let unknown_node = node_id(UNKNOWN_NODE);
     let steps = match actor.below(6) {
         0 => Vec::new(),
+        // Two steps for one node.
         1 => vec![Step::Demote(node), Step::Remove(node)],
         2 => vec![Step::Demote(node), Step::Promote(unknown_node)],
         3 => vec![Step::Remove(unknown_node)],
@@ -156,6 +160,7 @@ async fn send_oversized(actor: &Actor, client: &Client) -> Option<Attempt> {
     // A megabyte would block a slow link for seconds.
     let has_unlimited_links = actor.shape().link_kbits == 0;
     let reaches_node = actor.one_in(2) && has_unlimited_links;
+    // The node rejects one byte over its limit. The client itself rejects eight times as much.
     let size_factor = if reaches_node { 1 } else { 8 };
     let length = Limits::default().command_bytes_max * size_factor + 1;
     let result = client.propose(Bytes::from(vec![0; length])).await;
@@ -210,6 +215,7 @@ async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Atte
     let offset_beyond_end = Offset::new(actor.pick([1 << 40, u64::MAX])?);
     let mut consumer =
         Consumer::new(Arc::clone(&manager), &topic, partition_number, StartAt::Offset(offset_beyond_end));
+    let empty_batch = OpaqueBatch::new(ANY_FORMAT, 0, "");
     let invalid_count = actor.pick([0, u32::MAX])?;
     let (description, has_succeeded) = match actor.below(7) {
         0 => (
@@ -217,10 +223,7 @@ async fn use_topic(actor: &Actor, manager: Arc<PartitionManager>) -> Option<Atte
             producer.send_to(u32::MAX, record_of_length(1)).await.is_ok(),
         ),
         1 => ("a record of 16 MiB", Producer::send(&producer, record_of_length(16 << 20)).await.is_ok()),
-        2 => (
-            "a batch without records",
-            producer.send_batch(partition_number, OpaqueBatch::new(1, 0, "")).await.is_ok(),
-        ),
+        2 => ("a batch without records", producer.send_batch(partition_number, empty_batch).await.is_ok()),
         3 => ("a read beyond the end", consumer.next().await.is_ok()),
         4 => ("a deletion beyond the end", consumer.delete_before(offset_beyond_end).await.is_ok()),
         5 => (

@@ -60,7 +60,8 @@ async fn call_node(caller: &Caller, node: NodeId, address: &PeerName) -> CallRes
             actor.require(status.node >= node, status);
         }
         1 => {
-            let status = actor.call_with(needs, client.state_machine_status(address)).await.ok()??;
+            let response = actor.call_with(needs, client.state_machine_status(address)).await.ok()?;
+            let status = response?;
             actor
                 .claim(When::At(status.applied), status, |status, _| Some(status.snapshot <= status.applied));
         }

@@ -1,4 +1,7 @@
 //! Changes the metadata, with a command or through the partition manager.
+//!
+//! Each result becomes a [claim](Actor::claim): a closure that says whether a state of the model explains the result. In
+//! such a state, `ordered` is the metadata command of its log entry, with the outcome.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use std::collections::BTreeSet;
@@ -19,7 +22,7 @@ use crate::cluster::workload::actor::{Actor, Phase};
 use crate::cluster::workload::admin::{REPLICAS_MAX, create, create_large, draw_command};
 use crate::cluster::workload::generator::caller::{CallResult, Caller};
 
-/// Makes a change, until all nodes are healed.
+/// Makes a random change. Does nothing once all nodes are healed, so that the cluster can settle.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
 pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
     let actor = &caller.actor.clone();
@@ -104,6 +107,7 @@ fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<
     }
 }
 
+/// Proposes a command without the manager. Returns `None` unless the cluster accepts it.
 async fn propose(caller: &Caller, command: Command) -> CallResult {
     let Caller { actor, client, .. } = caller;
     let commit_index_before = actor.progress().commit_index;
@@ -213,7 +217,7 @@ async fn configure_topic(
     if let Err(PartitionError::Client(error)) = result {
         return claim_no_effect(caller, error, name, unique_retention);
     }
-    // Unless that takes too long, the manager reads its own writes.
+    // The manager waits until its copy of the metadata shows its own write, but at most for its timeout.
     if result.is_ok() && started_at.elapsed() < actor.timeout() {
         caller.manager_index_min = commit_index_before;
     }
@@ -231,7 +235,7 @@ async fn configure_topic(
                 topic.version == *current && (id, seen_version) != (current_id, *current)
             }
             Err(PartitionError::Refused(Refusal::MinInSync { .. })) => {
-                changes.min_in_sync > Some(topic.spec.replicas)
+                changes.min_in_sync.is_some_and(|requested| requested > topic.spec.replicas)
             }
             Err(_) => false,
         })
@@ -322,7 +326,7 @@ async fn unless_client_error(
     }
 }
 
-/// Claims that no topic gets the retention by which a failed call is recognized.
+/// If a call has failed for certain, claims that the topic never gets the call's unique retention. Always returns `None`.
 fn claim_no_effect(
     caller: &mut Caller,
     error: ClientError,
@@ -349,6 +353,7 @@ fn is_justified_placement_error(error: &PartitionError, replicas: u16, state: &S
         let does_draining_block = state.metadata.feature_level() >= DRAIN_BLOCKS_REPLICAS;
         return match active_nodes.find(|(active_node, _)| active_node == node) {
             Some((_, record)) => record.is_draining && does_draining_block,
+            // The node is indeed unknown or not active.
             None => true,
         };
     }
@@ -360,6 +365,7 @@ fn topic_name(manager: &PartitionManager, topic: TopicId) -> Option<String> {
     manager.with_metadata(|metadata| Some(metadata.topic(topic)?.spec.name.clone()))
 }
 
+/// Draws a command. The first topic is created before anything else, as soon as enough nodes are active.
 fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
@@ -387,7 +393,7 @@ fn is_compatible_with_procedures(actor: &Actor, command: &Command) -> bool {
         Command::StartReassignment { target, .. } => {
             target.len() == REPLICAS_MAX && !actor.has_operator_begun()
         }
-        // A new node takes over no replicas while too few others are left for them.
+        // With one of three nodes draining, too few nodes are left for the replicas, and a new node would take over none.
         Command::SetDraining { .. } if actor.shape().nodes <= 3 => false,
         Command::DeleteTopic { .. } | Command::AddPartitions { .. } | Command::ConfigureTopic { .. } => true,
         _ => !actor.has_operator_begun(),

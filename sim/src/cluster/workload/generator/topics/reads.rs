@@ -62,7 +62,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
     Some(())
 }
 
-/// Checks that the list has exactly the reassignments of one state as copying or blocked.
+/// Lists the replica moves, and claims that in some state they match the running reassignments.
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let list = actor.call(manager.moves()).await.ok()?;
     actor.claim(When::ANY_SO_FAR, list, |list, state| {
@@ -174,13 +174,15 @@ fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -
     Some(())
 }
 
-/// Checks that the copy, its ring and its plans all show one state.
+/// Checks that the manager's copy of the metadata, its hash ring and its plans all show one state.
 fn inspect_copy(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let metadata = manager.with_metadata(Metadata::clone);
     let ring_owner =
         manager.ring().ok()?.get_partition_owner("key", actor.pick(0..9)?).ok().map(ToOwned::to_owned);
     let running_plan = manager.progress().map(|(plan, _)| plan);
-    let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(node_id(9999))] } else { Vec::new() };
+    let unknown_node = node_id(9999);
+    let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(unknown_node)] } else { Vec::new() };
+    // If planning fails, there are no changes to check.
     let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
     actor.claim(cache_window, ring_owner, move |ring_owner, state| {
         let active_names = active_node_names(state);
