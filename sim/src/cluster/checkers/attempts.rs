@@ -14,9 +14,9 @@ use rivven_cluster::time::Instant;
 use super::{Rule, Verdict, broken};
 
 /// Time for which a client avoids a node that has failed.
-const AVOID_FAILED_NODE: Duration = Duration::from_secs(5);
+const FAILED_NODE_AVOIDANCE: Duration = Duration::from_secs(5);
 /// Time for which it ignores redirects to that node.
-const IGNORE_REDIRECTS: Duration = Duration::from_secs(1);
+const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Follows the attempts of a client that has one request at a time.
 #[derive(Default)]
@@ -94,7 +94,7 @@ impl Attempts {
         };
         self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
         let is_last_node_healthy = self.last_attempt.as_ref().is_some_and(|last_attempt| {
-            !is_recent(self.suspected_at.get(&last_attempt.to), AVOID_FAILED_NODE)
+            !is_recent(self.suspected_at.get(&last_attempt.to), FAILED_NODE_AVOIDANCE)
         });
         let is_first_query = id.attempt == 1 && matches!(request, Request::Query { .. });
         let is_local_query =
@@ -118,10 +118,10 @@ impl Attempts {
             "follows one redirect after another without a pause"
         } else if redirect_target.as_ref() == Some(to)
             && is_last_node_healthy
-            && is_recent(self.failed_at.get(to), IGNORE_REDIRECTS)
+            && is_recent(self.failed_at.get(to), RECENT_FAILURE_WINDOW)
         {
             "follows a redirect to a node that has just failed"
-        } else if is_local_query && is_recent(self.local_failed_at.as_ref(), IGNORE_REDIRECTS) {
+        } else if is_local_query && is_recent(self.local_failed_at.as_ref(), RECENT_FAILURE_WINDOW) {
             "sends another query to the node in its process, which has just failed one"
         } else {
             return Ok(());
@@ -188,7 +188,7 @@ impl Attempts {
             return Ok(());
         }
         let Some(session) = self.session else { return Ok(()) };
-        let lease_end = machine.session(session).and_then(|numbers| numbers.time().until());
+        let lease_end = machine.session(session).and_then(|session_state| session_state.time().until());
         // A client relies on nine tenths of the lifetime.
         let expected_lease_end =
             self.lifetimes.get(&session).map(|lifetime| self.answered_attempt_sent_at + *lifetime / 10 * 9);

@@ -29,8 +29,8 @@ impl Checkers {
         if report.may_follow_suspension && self.service.was_suspended(began) {
             return self.exempt(Exemption::AccessSuspended);
         }
-        let is_for_records = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
-        if is_for_records && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
+        let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
+        if needs_topic && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
             return self.exempt(Exemption::OutdatedPolicy);
         }
         let has_lost_session = self.service.old_session_refused_at.is_some_and(|at| began <= at);

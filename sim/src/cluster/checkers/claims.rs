@@ -41,7 +41,7 @@ impl Checkers {
         let Some(model) = &mut self.model else { return };
         let replayed = Replayed {
             cluster: self.replayed_log.state_at(entry.at.index),
-            ordered: self.replayed_log.ordered(),
+            ordered: self.replayed_log.last_metadata_command(),
             members: self.committed.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),
         };

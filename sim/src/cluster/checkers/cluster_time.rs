@@ -58,9 +58,9 @@ struct FollowerIdlePeriod {
     /// Index of the last entry with a time, and when the follower wrote it.
     since: Option<EntryTime>,
     /// Arrival of the heartbeat that it has not answered yet.
-    heartbeat_at: Option<Duration>,
+    unanswered_heartbeat_at: Option<Duration>,
     /// Arrival of the last heartbeat that it has answered.
-    answered_heartbeat_at: Duration,
+    last_answered_heartbeat_at: Duration,
     until: Duration,
     /// Index of its last snapshot.
     snapshot_index: LogIndex,
@@ -90,13 +90,13 @@ pub struct ClusterTime {
     time: Duration,
     /// The entry whose cluster time is furthest behind real time.
     most_lagging: Option<EntryLag>,
-    followers: SortedMap<u64, FollowerIdlePeriod>,
+    follower_idle_periods: SortedMap<u64, FollowerIdlePeriod>,
     /// Time that the leader of each term must add to that of the last entry.
     owed_time: SortedMap<Term, OwedTime>,
     /// Index and time of the last committed entry that has a time.
     last_timed_entry: EntryTime,
     /// Simulated time at which that entry was appended.
-    last_appended_at: Duration,
+    last_timed_entry_appended_at: Duration,
     /// Simulated time at which the `most_lagging` entry was appended.
     most_lagging_appended_at: Duration,
     /// Start of the period of simulated time that the last verdict covers. A clock fault in it excuses a violation.
@@ -135,14 +135,14 @@ impl ClusterTime {
 
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.followers.remove(&node);
+        self.follower_idle_periods.remove(&node);
     }
 
     /// Records a message that `node` receives.
     pub fn on_receive(&mut self, node: u64, message: &Message, now: Duration) {
-        let idle = self.followers.entry(node).or_default();
+        let idle = self.follower_idle_periods.entry(node).or_default();
         if let Body::Heartbeat { .. } = message.body {
-            idle.heartbeat_at.get_or_insert(now);
+            idle.unanswered_heartbeat_at.get_or_insert(now);
         } else if matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty()) {
             idle.since = None;
         }
@@ -151,7 +151,7 @@ impl ClusterTime {
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others do not concern the time")]
     pub fn on_output(&mut self, node: u64, output: &Output, now: Duration) {
-        let idle = self.followers.entry(node).or_default();
+        let idle = self.follower_idle_periods.entry(node).or_default();
         match output {
             Output::Write(batch) if !batch.entries.is_empty() => {
                 idle.since = None;
@@ -167,8 +167,9 @@ impl ClusterTime {
                 message: node::Message::Raft(Message { body: Body::HeartbeatResponse { .. }, .. }),
                 ..
             } => {
-                let Some(heartbeat_at) = idle.heartbeat_at.take() else { return };
-                let previous_heartbeat_at = core::mem::replace(&mut idle.answered_heartbeat_at, heartbeat_at);
+                let Some(heartbeat_at) = idle.unanswered_heartbeat_at.take() else { return };
+                let previous_heartbeat_at =
+                    core::mem::replace(&mut idle.last_answered_heartbeat_at, heartbeat_at);
                 if heartbeat_at <= previous_heartbeat_at + self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX) {
                     idle.until = previous_heartbeat_at;
                 }
@@ -198,22 +199,22 @@ impl ClusterTime {
         let Some(time) = time_in(entry) else { return Ok(()) };
         let entry_time = time.elapsed();
         self.time = self.time.max(entry_time);
-        let previous =
+        let previous_entry =
             core::mem::replace(&mut self.last_timed_entry, EntryTime { index: at.index, time: entry_time });
         let appended_at = self.append_time(at);
-        self.measured_since = self.last_appended_at;
-        self.last_appended_at = appended_at.unwrap_or(self.last_appended_at);
+        self.measured_since = self.last_timed_entry_appended_at;
+        self.last_timed_entry_appended_at = appended_at.unwrap_or(self.last_timed_entry_appended_at);
 
-        let idle = core::mem::take(&mut self.longest_leader_idle);
-        let was_idle_in_between = (previous.index..at.index).contains(&idle.last_index);
+        let leader_idle = core::mem::take(&mut self.longest_leader_idle);
+        let was_idle_in_between = (previous_entry.index..at.index).contains(&leader_idle.last_index);
         if self.has_long_session
             && was_idle_in_between
-            && entry_time + LOST_TIME_MAX < previous.time + idle.duration()
+            && entry_time + LOST_TIME_MAX < previous_entry.time + leader_idle.duration()
         {
             let description = format!(
                 "cluster time has lost the {:?} in which a leader was idle at index {}",
-                idle.duration(),
-                idle.last_index
+                leader_idle.duration(),
+                leader_idle.last_index
             );
             return broken(Rule::Leases, description);
         }
@@ -222,8 +223,8 @@ impl ClusterTime {
         }
 
         if let Some(owed) = self.owed_time.remove(&at.term)
-            && owed.after_index == previous.index
-            && entry_time + ROUNDING_TOLERANCE < previous.time + owed.duration
+            && owed.after_index == previous_entry.index
+            && entry_time + ROUNDING_TOLERANCE < previous_entry.time + owed.duration
         {
             let description = format!(
                 "the leader of term {} drops {:?} of cluster time in which there was a leader",
@@ -255,13 +256,13 @@ impl ClusterTime {
                 self.measured_since = self.most_lagging_appended_at;
                 // If a wrong clock excuses this gain, the later entries count from here.
                 self.most_lagging = Some(entry);
-                self.most_lagging_appended_at = self.last_appended_at;
+                self.most_lagging_appended_at = self.last_timed_entry_appended_at;
                 return broken(Rule::Leases, description);
             }
             Some(earlier) if entry.lag <= earlier.lag => {}
             Some(_) | None => {
                 self.most_lagging = Some(entry);
-                self.most_lagging_appended_at = self.last_appended_at;
+                self.most_lagging_appended_at = self.last_timed_entry_appended_at;
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ pub struct Committed {
     /// Index up to which the commits of each node were checked.
     checked_until: SortedMap<u64, LogIndex>,
     /// Learners that were demoted from voters. The value is whether the learner was suspended since.
-    demoted: SortedMap<NodeId, bool>,
+    demoted_learners: SortedMap<NodeId, bool>,
     /// Entries that were committed since the last call of [`Committed::take_new_commits`].
     new_commits: Vec<Position>,
 }
@@ -81,7 +81,9 @@ impl Committed {
     pub fn is_demoted(&self, node: NodeId, level: u16) -> bool {
         /// Lowest feature level at which a demotion outlasts a suspension.
         const ROLE_KEEPING_LEVEL: u16 = 6;
-        self.demoted.get(&node).is_some_and(|was_suspended| !was_suspended || level >= ROLE_KEEPING_LEVEL)
+        self.demoted_learners
+            .get(&node)
+            .is_some_and(|was_suspended| !was_suspended || level >= ROLE_KEEPING_LEVEL)
     }
 
     /// Checks the entries that `node` has committed. `commit` is its commit index, limited to the entries on its own
@@ -92,7 +94,7 @@ impl Committed {
         commit: LogIndex,
         term: Term,
         logs: &LogMatching,
-        promises: &DurablePromise,
+        disks: &DurablePromise,
     ) -> Verdict {
         let checked_until = self.checked_until.get(&node).copied().unwrap_or_default();
         // After a restart the commit index starts lower. Entries that were checked before need no second check.
@@ -113,7 +115,7 @@ impl Committed {
                     self.log.insert(index, (prefix, term));
                     // The birth entry is committed by the pledges of all initial members, before any of them holds it.
                     let at = Position { index, term: prefix.term };
-                    if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, promises) {
+                    if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, disks) {
                         let description = format!(
                             "node {node} commits index {index} of term {}, which is not durable on a majority of {:?}",
                             prefix.term,
@@ -131,11 +133,11 @@ impl Committed {
     }
 
     /// Checks that a quorum of a membership that may commit the entry has it on disk.
-    fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, promises: &DurablePromise) -> bool {
+    fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
         // Other entries may also be committed by the previous membership, until the leader has applied the change.
         let membership_count = if logs.change(at).is_some() { 1 } else { 2 };
         self.members.range(..at.index).rev().take(membership_count).any(|(_, members)| {
-            let has_entry = |node: &NodeId| promises.has_held(node.value(), at.index, at.term);
+            let has_entry = |node: &NodeId| disks.has_held(node.value(), at.index, at.term);
             members.is_quorum(&members.members().filter(has_entry).collect())
         })
     }
@@ -145,23 +147,23 @@ impl Committed {
         let Some(change) = logs.change(at) else { return };
         if let Ok(members) = self.members().after(change, at.term) {
             self.members.insert(at.index, members);
-            self.demoted.extend(change.demoted().map(|node| (node, false)));
+            self.demoted_learners.extend(change.demoted().map(|node| (node, false)));
             for node in change.leavers() {
-                self.demoted.entry(node).and_modify(|was_suspended| *was_suspended = true);
+                self.demoted_learners.entry(node).and_modify(|was_suspended| *was_suspended = true);
             }
             for node in change.promoted() {
-                self.demoted.remove(&node);
+                self.demoted_learners.remove(&node);
             }
         }
     }
 
-    /// Checks that `node`, which has rewritten its log from `first_rewritten` on, still has all entries that it committed.
-    pub fn check_rewrite(&self, node: u64, first_rewritten: LogIndex, logs: &LogMatching) -> Verdict {
+    /// Checks that `node`, which has rewritten its log from `first_rewritten_index` on, still has all entries that it committed.
+    pub fn check_rewrite(&self, node: u64, first_rewritten_index: LogIndex, logs: &LogMatching) -> Verdict {
         let Some(checked_until) = self.checked_until.get(&node) else { return Ok(()) };
-        if first_rewritten > *checked_until {
+        if first_rewritten_index > *checked_until {
             return Ok(());
         }
-        for (index, (expected, _)) in self.log.range(first_rewritten..=*checked_until) {
+        for (index, (expected, _)) in self.log.range(first_rewritten_index..=*checked_until) {
             if logs.prefix(node, *index) != Some(*expected) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
                 return broken(Rule::Committed, description);

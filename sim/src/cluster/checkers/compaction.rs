@@ -145,16 +145,18 @@ impl Compaction {
         }
         let are_lengths_known =
             self.command_lengths.last_key_value().is_some_and(|(last, _)| *last >= snapshot_index);
-        for (follower, Transfer { snapshot_index: at, acknowledged_at }) in &log.transfers {
-            let is_active = acknowledged_at.is_some_and(|acknowledged| now <= acknowledged + PROGRESS_WINDOW);
-            let needed_entry_count = snapshot_index.value().saturating_sub(at.value());
-            let needed_bytes =
-                command_bytes_in(at.next()..=snapshot_index) + needed_entry_count * ENTRY_OVERHEAD;
-            let drops_needed_entries =
-                (previous_first_index..first_index).contains(&at.next()) && needed_bytes <= bytes_max;
+        for (follower, Transfer { snapshot_index: sent_snapshot_index, acknowledged_at }) in &log.transfers {
+            let is_active =
+                acknowledged_at.is_some_and(|acknowledged_time| now <= acknowledged_time + PROGRESS_WINDOW);
+            let needed_entry_count = snapshot_index.value().saturating_sub(sent_snapshot_index.value());
+            let needed_bytes = command_bytes_in(sent_snapshot_index.next()..=snapshot_index)
+                + needed_entry_count * ENTRY_OVERHEAD;
+            let drops_needed_entries = (previous_first_index..first_index)
+                .contains(&sent_snapshot_index.next())
+                && needed_bytes <= bytes_max;
             if are_lengths_known && is_active && drops_needed_entries {
                 let description = format!(
-                    "node {node} drops the entries after {at}, whose snapshot it sends to {follower}"
+                    "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"
                 );
                 return broken(Rule::Efficiency, description);
             }

@@ -27,7 +27,7 @@ const HISTORY_MAX: usize = 200;
 /// Applies the committed log and checks the reassignments in it.
 pub struct CompleteCopies {
     state: ClusterState,
-    applied: LogIndex,
+    applied_index: LogIndex,
     /// Entries that are on some disk and not applied here yet.
     unapplied_entries: SortedMap<Position, Content>,
     /// Number of metadata commands that were applied.
@@ -39,7 +39,7 @@ pub struct CompleteCopies {
     /// Whether an entry is missing. The checker then waits for the next snapshot.
     has_missed_entry: bool,
     /// The last metadata command, until it is taken.
-    ordered: Option<Ordered>,
+    last_metadata_command: Option<Ordered>,
 }
 
 /// A partition record and its history.
@@ -55,13 +55,13 @@ impl Default for CompleteCopies {
     fn default() -> CompleteCopies {
         CompleteCopies {
             state: ClusterState::default(),
-            applied: BIRTH.index,
+            applied_index: BIRTH.index,
             unapplied_entries: SortedMap::new(),
             command_count: 0,
             partitions: SortedMap::new(),
             active_node_history: VecDeque::new(),
             has_missed_entry: false,
-            ordered: None,
+            last_metadata_command: None,
         }
     }
 }
@@ -69,19 +69,19 @@ impl Default for CompleteCopies {
 impl CompleteCopies {
     /// Records entries that are on some disk.
     pub fn on_written(&mut self, entries: &[Entry]) {
-        for entry in entries.iter().filter(|entry| entry.at.index > self.applied) {
+        for entry in entries.iter().filter(|entry| entry.at.index > self.applied_index) {
             self.unapplied_entries.entry(entry.at).or_insert_with(|| entry.content.clone());
         }
     }
 
     /// Records a snapshot that is on some disk. The checker continues from it if an entry is missing.
     pub fn on_snapshot_saved(&mut self, snapshot: &Snapshot) {
-        if !self.has_missed_entry || snapshot.at.index <= self.applied {
+        if !self.has_missed_entry || snapshot.at.index <= self.applied_index {
             return;
         }
         if let Ok((state, _)) = ClusterState::restore(&snapshot.state) {
             self.state = state;
-            self.applied = snapshot.at.index;
+            self.applied_index = snapshot.at.index;
             self.has_missed_entry = false;
             self.unapplied_entries.retain(|at, _| at.index > snapshot.at.index);
             self.partitions.clear();
@@ -102,18 +102,18 @@ impl CompleteCopies {
     }
 
     /// Returns the metadata command that was applied last, with the state after it.
-    pub fn take_ordered(&mut self) -> Option<(Ordered, &ClusterState)> {
-        Some((self.ordered.take()?, &self.state))
+    pub fn take_metadata_command(&mut self) -> Option<(Ordered, &ClusterState)> {
+        Some((self.last_metadata_command.take()?, &self.state))
     }
 
     /// Returns the state at an index, if that is the last one that was applied here.
     pub(super) fn state_at(&self, index: LogIndex) -> Option<&ClusterState> {
-        (!self.has_missed_entry && self.applied == index).then_some(&self.state)
+        (!self.has_missed_entry && self.applied_index == index).then_some(&self.state)
     }
 
     /// Returns the metadata command that was applied last, until it is taken.
-    pub(super) fn ordered(&self) -> Option<&Ordered> {
-        self.ordered.as_ref()
+    pub(super) fn last_metadata_command(&self) -> Option<&Ordered> {
+        self.last_metadata_command.as_ref()
     }
 
     /// Returns the metadata after all committed entries, unless the checker has missed one.
@@ -133,17 +133,17 @@ impl CompleteCopies {
 
     /// Applies and checks the committed entry at `at`. The entries before it must have been passed already.
     pub fn on_commit(&mut self, at: Position) -> Verdict {
-        if self.has_missed_entry || at.index <= self.applied {
+        if self.has_missed_entry || at.index <= self.applied_index {
             return Ok(());
         }
         let content = match self.unapplied_entries.remove(&at) {
-            Some(content) if at.index == self.applied.next() => content,
+            Some(content) if at.index == self.applied_index.next() => content,
             Some(_) | None => {
                 self.has_missed_entry = true;
                 return Ok(());
             }
         };
-        self.applied = at.index;
+        self.applied_index = at.index;
         while self.unapplied_entries.pop_first_if(|first, _| first.index <= at.index).is_some() {}
         match content {
             Content::Change(change) => self.state.apply_change(&change),
@@ -155,7 +155,7 @@ impl CompleteCopies {
                     let verdict =
                         if has_changed { self.check_reassignment(at, &ordered.command) } else { Ok(()) };
                     self.record_deltas(ordered.deltas.iter().cloned());
-                    self.ordered = Some(*ordered);
+                    self.last_metadata_command = Some(*ordered);
                     return verdict;
                 }
             }
@@ -174,8 +174,8 @@ impl CompleteCopies {
             let partition_count =
                 self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
             let tracked_partitions = self.partitions.range(PartitionId { topic, number: 0 }..);
-            let previous_count = tracked_partitions.take_while(|(id, _)| id.topic == topic).count();
-            for number in (0..).take(partition_count.max(previous_count)) {
+            let tracked_count = tracked_partitions.take_while(|(id, _)| id.topic == topic).count();
+            for number in (0..).take(partition_count.max(tracked_count)) {
                 self.record_partition(PartitionId { topic, number });
             }
         }
@@ -214,16 +214,16 @@ impl CompleteCopies {
     fn check_reassignment(&self, at: Position, command: &Command) -> Verdict {
         let Some((id, epoch)) = reassigned_partition(command) else { return Ok(()) };
         let Some(new_record) = self.state.metadata().partition(id) else { return Ok(()) };
-        let Some(previous) = self.partitions.get(&id) else { return Ok(()) };
-        if previous.record.epoch != epoch {
+        let Some(history) = self.partitions.get(&id) else { return Ok(()) };
+        if history.record.epoch != epoch {
             return Ok(());
         }
-        let commands_since_change = to_usize(self.command_count - previous.since_command + 1);
+        let commands_since_change = to_usize(self.command_count - history.since_command + 1);
         let mut active_sets = self.active_node_history.iter().rev().take(commands_since_change);
-        if active_sets.any(|active_nodes| previous.keeps_enough(active_nodes, &new_record.replicas)) {
+        if active_sets.any(|active_nodes| history.keeps_enough_copies(active_nodes, &new_record.replicas)) {
             return Ok(());
         }
-        let record = &previous.record;
+        let record = &history.record;
         let description = format!(
             "{command:?} at {} leaves too few complete copies of {record:?}: {new_record:?}",
             at.index
@@ -234,7 +234,7 @@ impl CompleteCopies {
 
 impl PartitionHistory {
     /// Checks that `replicas` keep enough complete copies while the nodes in `active_nodes` are active.
-    fn keeps_enough(&self, active_nodes: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
+    fn keeps_enough_copies(&self, active_nodes: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
         let Partition { in_sync, eligible, .. } = &self.record;
         let complete_replicas = || in_sync.iter().chain(eligible).filter(|node| active_nodes.contains(node));
         let remaining_count = complete_replicas().filter(|node| replicas.contains(node)).count();

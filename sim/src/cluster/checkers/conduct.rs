@@ -78,12 +78,12 @@ impl Checkers {
         self.is_disk_full.insert(node, process.accepts_only_deletions());
         let lease = process.read_lease(local_time).zip(process.membership());
         self.count_if(Rule::ReadLeases, lease.is_some());
-        let is_following = || {
+        let is_following_with_full_disk = || {
             let Some(replicas) = process.replicas() else { return false };
             process.accepts_only_deletions() && replicas.iter().any(|(_, replica)| replica.fetch().is_some())
         };
         let verdicts = [
-            self.links.check_fetching(node, is_following),
+            self.links.check_fetching(node, is_following_with_full_disk),
             match (process.standing(), process.membership()) {
                 (Some(soft_state), Some(members)) if soft_state.role == Role::Leader => {
                     self.disruption.check_leader(node, soft_state.term, members)

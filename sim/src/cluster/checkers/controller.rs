@@ -18,7 +18,7 @@ use super::{Rule, Verdict, broken};
 /// Number of recent commands that are compared.
 const RECENT_COMMANDS_MAX: usize = 32;
 /// Maximum number of copies of a command that wait in the log together.
-const DUPLICATES_MAX: usize = 4;
+const UNAPPLIED_DUPLICATES_MAX: usize = 4;
 
 /// Follows the committed metadata commands.
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub struct Controller {
     /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
     pending_changes: SortedMap<PartitionId, Change>,
     /// The copies that reassignments are making.
-    copies_in_progress: SortedMap<PartitionId, Vec<ReplicaCopy>>,
+    transfers_in_progress: SortedMap<PartitionId, Vec<ReplicaTransfer>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected_partitions: BTreeSet<PartitionId>,
     /// Nodes that were removed, or whose disks were ever short of space. A plan leaves out the copies to them.
@@ -44,7 +44,7 @@ pub struct Controller {
 }
 
 /// A new replica that is being copied from the leader of its partition, if there is one.
-struct ReplicaCopy {
+struct ReplicaTransfer {
     source: Option<NodeId>,
     target: NodeId,
 }
@@ -129,11 +129,11 @@ impl Controller {
         }
         self.recent_commands.push_back((*at, command.clone()));
         self.recent_commands.drain(..self.recent_commands.len().saturating_sub(RECENT_COMMANDS_MAX));
-        let is_unapplied_copy = |(recent_at, recent_command): &&(Position, Command)| {
+        let is_unapplied_duplicate = |(recent_at, recent_command): &&(Position, Command)| {
             recent_at.term == at.term && recent_at.index > *leader_applied && recent_command == command
         };
-        match self.recent_commands.iter().filter(is_unapplied_copy).count() {
-            ..=DUPLICATES_MAX => Ok(()),
+        match self.recent_commands.iter().filter(is_unapplied_duplicate).count() {
+            ..=UNAPPLIED_DUPLICATES_MAX => Ok(()),
             duplicates => {
                 broken(Rule::Efficiency, format!("{duplicates} copies of {command:?} wait in the log"))
             }
@@ -141,8 +141,8 @@ impl Controller {
     }
 
     /// Handles a command that may have abandoned copies of a partition. The controller then backs off between the same nodes.
-    fn on_copies_ended(&mut self, id: PartitionId, metadata: &Metadata) {
-        for ReplicaCopy { source, target } in self.copies_in_progress.remove(&id).unwrap_or_default() {
+    fn on_transfers_ended(&mut self, id: PartitionId, metadata: &Metadata) {
+        for ReplicaTransfer { source, target } in self.transfers_in_progress.remove(&id).unwrap_or_default() {
             let was_abandoned =
                 metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target));
             if was_abandoned {
@@ -173,7 +173,7 @@ impl Controller {
             }
             Command::CancelPlan { .. } => self.pending_changes.clear(),
             Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. } => {
-                self.on_copies_ended(*partition, metadata)
+                self.on_transfers_ended(*partition, metadata)
             }
             Command::FinishPlan { plan } => {
                 let mut pending_changes = core::mem::take(&mut self.pending_changes).into_values();
@@ -193,8 +193,8 @@ impl Controller {
             if let Delta::Partition(id) = delta {
                 let source = leader_of(*id, metadata);
                 let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
-                self.copies_in_progress
-                    .insert(*id, targets.map(|target| ReplicaCopy { source, target }).collect());
+                self.transfers_in_progress
+                    .insert(*id, targets.map(|target| ReplicaTransfer { source, target }).collect());
             }
         }
         self.pending_changes

@@ -175,14 +175,14 @@ impl Checkers {
     pub fn add_stranded_joiners(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
-        let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
+        let knows_only_lost_peers = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
         let lacks_state = |node: &u64| {
             !is_member(*node)
                 || self.wiped_nodes.contains(node)
                 || self.applied_commands.has_executed_nothing(*node)
         };
         let joiners = (shape.initial_members() + 1..=shape.nodes).filter(lacks_state);
-        let stranded: Vec<u64> = joiners.filter(has_no_peer).collect();
+        let stranded: Vec<u64> = joiners.filter(knows_only_lost_peers).collect();
         lost.extend(stranded);
         lost
     }

@@ -35,7 +35,7 @@ use crate::kit::runtime::MILLISECOND;
 
 /// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
 /// disk holds back the entry before it.
-const DELAY_MAX: Duration = Duration::from_secs(1);
+const SLOW_DISK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Something that a client of the coordination workload has learned. Times are in nanoseconds.
 #[derive(Clone, Debug)]
@@ -77,10 +77,10 @@ pub struct Coordination {
     /// Simulated time in nanoseconds.
     now_ns: u64,
     /// Index up to which the log was read, and the feature level there.
-    read_index: LogIndex,
+    last_read_index: LogIndex,
     level: u16,
     /// Highest index that some state machine has applied.
-    applied: LogIndex,
+    highest_applied: LogIndex,
     /// Whether an entry is missing, so that nothing can be checked. That happens if a joining node gets a snapshot of
     /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
@@ -93,13 +93,13 @@ pub struct Coordination {
     /// Session of each transaction that has one.
     sessions: SortedMap<LogIndex, LogIndex>,
     /// The entries that were read.
-    log: Vec<ReadEntry>,
+    log: Vec<CommittedCommand>,
     lost_branch: Option<LostBranch>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
     base_index: LogIndex,
 }
 
-struct ReadEntry {
+struct CommittedCommand {
     index: LogIndex,
     content: Bytes,
     /// Feature level before the entry.
@@ -129,7 +129,7 @@ impl Observation {
 impl Coordination {
     /// Begins before the first entry of the log.
     pub(super) fn new() -> Coordination {
-        Coordination { read_index: BIRTH.index, ..Coordination::default() }
+        Coordination { last_read_index: BIRTH.index, ..Coordination::default() }
     }
 
     /// Begins the branch of a survivor with the state `durable`, whose log continues at `base_index`. The lost branch ends at `last_index`.
@@ -138,12 +138,12 @@ impl Coordination {
         let snapshot_index = durable.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
         for entry in lost_checker.log.iter().filter(|entry| entry.index <= snapshot_index) {
             self.level = entry.level;
-            self.read_entry(entry.index, &entry.content);
+            self.apply_entry(entry.index, &entry.content);
         }
         let restored =
             durable.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
         let has_read_up_to_snapshot =
-            !lost_checker.is_incomplete && lost_checker.read_index >= snapshot_index;
+            !lost_checker.is_incomplete && lost_checker.last_read_index >= snapshot_index;
         if !has_read_up_to_snapshot || restored.is_none() {
             self.is_incomplete = true;
         }
@@ -151,14 +151,14 @@ impl Coordination {
         for entry in &durable.entries {
             let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
             self.level = state.metadata().feature_level();
-            self.read_entry(entry.at.index, command);
+            self.apply_entry(entry.at.index, command);
             state.apply(entry.at, command, |_| Bytes::new());
         }
         for session in self.leases.on_recovery() {
             self.transactions.on_session_end(base_index, session);
         }
         self.transactions.forget_answers();
-        self.read_index = base_index;
+        self.last_read_index = base_index;
         self.base_index = base_index;
         self.now_ns = lost_checker.now_ns;
         self.lost_branch = Some(LostBranch { checker: Box::new(lost_checker), last_index });
@@ -171,30 +171,30 @@ impl Coordination {
 
     /// Reads the committed entry at `index`. `level` is the feature level before it.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>, level: u16) {
-        if index <= self.read_index {
+        if index <= self.last_read_index {
             return;
         }
-        if content.is_none() || index != self.read_index.next() {
+        if content.is_none() || index != self.last_read_index.next() {
             self.is_incomplete = true;
         }
-        self.read_index = index;
+        self.last_read_index = index;
         self.level = level;
         // A new leader begins its term with an empty entry.
         if !self.is_incomplete
             && let Some(Content::Command(entry)) = content
             && !entry.is_empty()
         {
-            self.read_entry(index, entry);
+            self.apply_entry(index, entry);
         }
     }
 
     /// Applies an entry to the models of the sessions, the keys and the locks.
-    fn read_entry(&mut self, index: LogIndex, entry: &Bytes) {
-        self.log.push(ReadEntry { index, content: entry.clone(), level: self.level });
+    fn apply_entry(&mut self, index: LogIndex, entry: &Bytes) {
+        self.log.push(CommittedCommand { index, content: entry.clone(), level: self.level });
         for session in self.leases.advance_time(index, entry, self.level, self.now_ns) {
             self.transactions.on_session_end(index, session);
         }
-        self.is_incomplete |= self.leases.evicts(entry, self.level);
+        self.is_incomplete |= self.leases.evicts_session(entry, self.level);
         let Some((ticket, command)) = command_in(entry) else {
             return self.leases.open_or_terminate(index, entry, self.level);
         };
@@ -202,15 +202,15 @@ impl Coordination {
             if !self.leases.admit_caller(entry, &ticket, command, self.level) {
                 return;
             }
-            match self.leases.renew(index, &ticket, command, self.level) {
+            match self.leases.apply_command(index, &ticket, command, self.level) {
                 CommandEffect::Executes => {}
                 CommandEffect::Ends => return self.transactions.on_session_end(index, ticket.session),
                 CommandEffect::Nothing => return,
             }
         }
         // The commands of the application's clients have tickets of the simulator, and other rules check them.
-        let is_of_application = Ticket::unwrap(command).is_some();
-        if is_of_application {
+        let has_simulator_ticket = Ticket::unwrap(command).is_some();
+        if has_simulator_ticket {
             return;
         }
         let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
@@ -227,7 +227,7 @@ impl Coordination {
 
     /// Records a command that a state machine has executed.
     pub fn on_execute(&mut self, executed: &Executed) {
-        self.applied = self.applied.max(executed.index);
+        self.highest_applied = self.highest_applied.max(executed.index);
         if executed.index > self.base_index && is_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
         }
@@ -235,7 +235,7 @@ impl Coordination {
 
     /// Records that a state machine has learned of the end of a session.
     pub fn on_session_end(&mut self, end: SessionEnd) {
-        self.applied = self.applied.max(end.index);
+        self.highest_applied = self.highest_applied.max(end.index);
         if end.index > self.base_index {
             self.leases.record_end(end);
         }
@@ -326,38 +326,39 @@ impl Coordination {
         let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
         let lifetime_max =
             Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX).max(Duration::from_millis(shape.timeout()));
-        let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
+        let delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
         // Otherwise the store cannot tell which keys the compacted changes had.
-        let knows_compacted_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
-            && !shape.knobs.contains_key(&Knob::ChangeGroups);
+        let knows_compacted_keys =
+            self.transactions.first_transaction().is_some_and(|first| first.level >= SYSTEM_KEYS)
+                && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
-            self.leases.check(self.read_index, self.applied),
-            self.leases.check_promises(try_excuse),
+            self.leases.check(self.last_read_index, self.highest_applied),
+            self.leases.check_no_early_expiry(try_excuse),
             if knows_compacted_keys {
-                self.watches.check_rejections(changes, self.read_index)
+                self.watches.check_rejections(changes, self.last_read_index)
             } else {
                 Ok(())
             },
             groups::check_owners(changes),
             groups::check_commits(changes, &self.sessions),
             self.leases.check_delays(healthy_since_ns, delay_max),
-            self.transactions.check(self.read_index, self.applied),
-            self.watches.check(changes, self.read_index),
-            self.locks.check(changes, self.read_index, &mut |at| try_excuse(lifetime_max, at)),
+            self.transactions.check(self.last_read_index, self.highest_applied),
+            self.watches.check(changes, self.last_read_index),
+            self.locks.check(changes, self.last_read_index, &mut |at| try_excuse(lifetime_max, at)),
         ]);
         verdicts
     }
 
     /// Returns the rare branches that the log and the observations show, and how often.
     pub fn marks(&self) -> [(Mark, u64); 5] {
-        let session_end_indexes: BTreeSet<LogIndex> = self.leases.ends();
+        let session_end_indexes: BTreeSet<LogIndex> = self.leases.end_indexes();
         let handovers = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);
         [
-            (Mark::LeaseRenewed, self.leases.renewals()),
+            (Mark::LeaseRenewed, self.leases.renewal_count()),
             (Mark::LeaseEnded, to_u64(session_end_indexes.len())),
             (Mark::LockPassedOn, to_u64(handovers)),
             (Mark::ConditionUnmet, to_u64(self.transactions.unmet_count())),
-            (Mark::ChangeWatched, to_u64(self.watches.changes())),
+            (Mark::ChangeWatched, to_u64(self.watches.delivered_count())),
         ]
     }
 }

@@ -84,17 +84,18 @@ impl Databases {
 
     /// Keeps only the calls that a survivor's rows have. The log continues at `log_continues_at`.
     pub fn adopt(&mut self, app: &impl Application, rows: &Contents, log_continues_at: LogIndex) {
-        let last_entry_calls = self.replay(app, rows).map_or(0, |(_, last_entry_calls)| last_entry_calls);
+        let last_entry_call_count =
+            self.replay(app, rows).map_or(0, |(_, last_entry_call_count)| last_entry_call_count);
         self.calls.split_off(&rows.index.next());
-        self.calls.entry(rows.index).or_default().truncate(last_entry_calls);
+        self.calls.entry(rows.index).or_default().truncate(last_entry_call_count);
         self.adopted_until = log_continues_at;
     }
 
     /// Makes the calls that a database claims to have on a new one. Returns its contents, and the number of calls of the last entry.
     fn replay(&self, app: &impl Application, contents: &Contents) -> Option<(Contents, usize)> {
-        let mut oracle = app.machine_on(app.releases(), Device::default()).ok()?;
+        let mut reference = app.machine_on(app.releases(), Device::default()).ok()?;
         let mut version = 1;
-        let mut last_entry_calls = 0;
+        let mut last_entry_call_count = 0;
         for (context, change) in self.calls.range(..=contents.index).flat_map(|(_, calls)| calls) {
             // A survivor raises its rows to the version of its log.
             let is_raised_by_survivor = version < context.version && context.index == self.adopted_until;
@@ -104,16 +105,16 @@ impl Databases {
             for change in changes {
                 // The database may have only the first calls of its last entry.
                 let is_in_database =
-                    context.index < contents.index || Contents::of(&oracle)?.calls < contents.calls;
+                    context.index < contents.index || Contents::of(&reference)?.calls < contents.calls;
                 if is_in_database {
-                    change.make(context, &mut oracle);
+                    change.make(context, &mut reference);
                     if context.index == contents.index {
-                        last_entry_calls += 1;
+                        last_entry_call_count += 1;
                     }
                 }
             }
         }
-        Some((Contents::of(&oracle)?, last_entry_calls))
+        Some((Contents::of(&reference)?, last_entry_call_count))
     }
 
     /// Checks what a node has found in its database when it started.

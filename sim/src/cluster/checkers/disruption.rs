@@ -25,7 +25,7 @@ pub struct Disruption {
     /// By leader and follower.
     catch_up_rounds: SortedMap<(u64, u64), CatchUpRound>,
     /// Position of the latest membership change that a leader has proposed.
-    last_change: Option<Position>,
+    last_change_at: Option<Position>,
     /// The latest proposed membership change, until it is checked.
     unchecked_proposal: Option<ProposedChange>,
 }
@@ -69,7 +69,7 @@ impl Disruption {
         {
             self.catch_up_rounds.remove(&(node, from));
         }
-        if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
+        if matches!(&message.body, Body::PreVoteResponse(response) if response.granted) {
             // raft-rs also counts a late pre-vote for the next election.
             let next_term = Term::new(message.term.value().saturating_add(1));
             self.granted_pre_votes.extend([(node, message.term), (node, next_term)]);
@@ -80,9 +80,9 @@ impl Disruption {
     pub fn track_proposals(&mut self, node: u64, entries: &[Entry]) {
         for Entry { at, content, .. } in entries {
             if let Content::Change(change) = content
-                && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
+                && self.last_change_at.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
             {
-                self.last_change = Some(*at);
+                self.last_change_at = Some(*at);
                 self.unchecked_proposal =
                     Some(ProposedChange { leader: node, term: at.term, change: change.clone() });
             }

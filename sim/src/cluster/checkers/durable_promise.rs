@@ -25,7 +25,7 @@ struct Disk {
     durable: Durable,
     in_flight: Option<WriteBatch>,
     /// Snapshot that is being saved.
-    saving_snapshot: Option<Position>,
+    snapshot_in_flight: Option<Position>,
     /// Last snapshot that this process has saved.
     saved_snapshot: Option<Position>,
     /// Whether the node is the only survivor of a recovery or a restore. Its first snapshot is saved together with
@@ -51,10 +51,11 @@ impl DurablePromise {
                 return broken(Rule::DurablePromise, description);
             }
         }
-        if let Some([before, after]) =
-            batch.entries.array_windows().find(|[before, after]| before.at.index.next() != after.at.index)
+        if let Some([earlier, later]) =
+            batch.entries.array_windows().find(|[earlier, later]| earlier.at.index.next() != later.at.index)
         {
-            let description = format!("node {node} writes {:?} after {:?} in one batch", after.at, before.at);
+            let description =
+                format!("node {node} writes {:?} after {:?} in one batch", later.at, earlier.at);
             return broken(Rule::LogMatching, description);
         }
         check_no_regression(node, &disk.durable, batch)
@@ -62,13 +63,13 @@ impl DurablePromise {
 
     /// Records that `node` starts to save a snapshot.
     pub fn on_snapshot_save(&mut self, node: u64, at: Position) {
-        self.disks.entry(node).or_default().saving_snapshot = Some(at);
+        self.disks.entry(node).or_default().snapshot_in_flight = Some(at);
     }
 
     /// Records that the snapshot of `node` is durable.
     pub fn on_snapshot_saved(&mut self, node: u64) {
         let disk = self.disks.entry(node).or_default();
-        if let Some(at) = disk.saving_snapshot.take() {
+        if let Some(at) = disk.snapshot_in_flight.take() {
             disk.saved_snapshot = Some(at);
         }
     }
@@ -91,7 +92,7 @@ impl DurablePromise {
         if let Some(batch) = disk.in_flight.take() {
             with_in_flight.apply(&batch);
         }
-        disk.saving_snapshot = None;
+        disk.snapshot_in_flight = None;
         disk.saved_snapshot = None;
         let is_expected = *found == disk.durable || *found == with_in_flight;
         let expected = core::mem::replace(&mut disk.durable, found.clone());
@@ -100,7 +101,7 @@ impl DurablePromise {
         }
         let description = format!(
             "node {node} started on a disk that is neither what was durable nor that with the last batch: {}",
-            difference(found, &expected, &with_in_flight),
+            describe_difference(found, &expected, &with_in_flight),
         );
         broken(Rule::DurablePromise, description)
     }
@@ -134,7 +135,7 @@ impl DurablePromise {
 
     /// Checks that the term is durable which `node` shows as its fencing token.
     pub fn check_token(&self, node: u64, token: Term) -> Verdict {
-        if self.disks.get(&node).is_some_and(|disk| has_term(&disk.durable, token)) {
+        if self.disks.get(&node).is_some_and(|disk| has_reached_term(&disk.durable, token)) {
             return Ok(());
         }
         broken(
@@ -166,19 +167,20 @@ impl DurablePromise {
             // A pre-vote promises nothing (Raft thesis §9.6).
             Body::PreVote(_) | Body::PreVoteResponse(_) => true,
             Body::Vote(_) => has_voted(durable, message.term, node),
-            Body::VoteResponse(verdict) if verdict.granted => has_voted(durable, message.term, to),
+            Body::VoteResponse(response) if response.granted => has_voted(durable, message.term, to),
             Body::AppendAccepted { index, .. } => {
                 // An acknowledgement of an earlier term may be sent together with the write that replaces its
                 // entries. The receiver cannot tell it from one that was delayed by the network.
-                let is_late = durable.hard_state.term > message.term;
-                is_late || (has_term(durable, message.term) && has_entry(durable, *index))
+                let is_from_earlier_term = durable.hard_state.term > message.term;
+                is_from_earlier_term
+                    || (has_reached_term(durable, message.term) && has_log_up_to(durable, *index))
             }
             Body::VoteResponse(_)
             | Body::Append { .. }
             | Body::AppendRejected { .. }
             | Body::Heartbeat { .. }
             | Body::HeartbeatResponse { .. }
-            | Body::TimeoutNow => has_term(durable, message.term),
+            | Body::TimeoutNow => has_reached_term(durable, message.term),
         };
         if is_durable {
             return Ok(());
@@ -193,7 +195,7 @@ impl DurablePromise {
 }
 
 /// Names the parts of a disk that are neither as before nor as after the last batch.
-fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
+fn describe_difference(found: &Durable, before: &Durable, after: &Durable) -> String {
     let disks = [found, before, after];
     let describe_snapshot = |snapshot: &&Option<Snapshot>| match snapshot {
         Some(snapshot) => format!("{:?}, {} bytes", snapshot.at, snapshot.state.len()),
@@ -206,12 +208,14 @@ fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
         ranges.collect::<Vec<_>>().join(", ")
     };
     let differences = [
-        part_difference("boot", disks.map(|disk| disk.boot), |boot| boot.to_string()),
-        part_difference("formation", disks.map(|disk| &disk.standing), |state| format!("{state:?}")),
-        part_difference("snapshot", disks.map(|disk| &disk.snapshot), describe_snapshot),
-        part_difference("hard state", disks.map(|disk| disk.hard_state), |state| format!("{state:?}")),
-        part_difference("entries", disks.map(|disk| &disk.entries), describe_entries),
-        part_difference("logs", disks.map(|disk| &disk.logs), describe_logs),
+        describe_part_difference("boot", disks.map(|disk| disk.boot), |boot| boot.to_string()),
+        describe_part_difference("formation", disks.map(|disk| &disk.standing), |state| format!("{state:?}")),
+        describe_part_difference("snapshot", disks.map(|disk| &disk.snapshot), describe_snapshot),
+        describe_part_difference("hard state", disks.map(|disk| disk.hard_state), |state| {
+            format!("{state:?}")
+        }),
+        describe_part_difference("entries", disks.map(|disk| &disk.entries), describe_entries),
+        describe_part_difference("logs", disks.map(|disk| &disk.logs), describe_logs),
     ];
     let parts: Vec<String> = differences.into_iter().flatten().collect();
     if parts.is_empty() {
@@ -222,7 +226,7 @@ fn difference(found: &Durable, before: &Durable, after: &Durable) -> String {
 }
 
 /// Describes one part of a disk, if it is neither as before nor as after the last batch.
-fn part_difference<T: PartialEq>(
+fn describe_part_difference<T: PartialEq>(
     name: &str,
     [found, before, after]: [T; 3],
     describe: impl Fn(&T) -> String,
@@ -266,7 +270,7 @@ fn term_at(durable: &Durable, index: LogIndex) -> Option<Term> {
     durable.entries.get(usize::try_from(position).ok()?).map(|entry| entry.at.term)
 }
 
-fn has_term(durable: &Durable, term: Term) -> bool {
+fn has_reached_term(durable: &Durable, term: Term) -> bool {
     durable.hard_state.term >= term
 }
 
@@ -277,7 +281,7 @@ fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
     is_recorded || hard_state.term > term
 }
 
-fn has_entry(durable: &Durable, index: LogIndex) -> bool {
+fn has_log_up_to(durable: &Durable, index: LogIndex) -> bool {
     let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
     let end = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
     index <= end

@@ -56,11 +56,11 @@ const fn compatibility(sentence: &'static str) -> Justification {
 }
 
 macro_rules! exemptions {
-    ($($name:ident $words:literal $ground:expr,)*) => {
+    ($($name:ident $description:literal $ground:expr,)*) => {
         /// A case that the simulator does not check, or does not let arise.
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
         #[non_exhaustive]
-        pub enum Exemption { $(#[doc = $words] $name,)* }
+        pub enum Exemption { $(#[doc = $description] $name,)* }
 
         impl Exemption {
             /// All exemptions.
@@ -74,7 +74,7 @@ macro_rules! exemptions {
 
         impl fmt::Display for Exemption {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(match self { $(Exemption::$name => $words,)* })
+                f.pad(match self { $(Exemption::$name => $description,)* })
             }
         }
     };

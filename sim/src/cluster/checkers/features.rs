@@ -27,7 +27,7 @@ pub struct Features {
     /// Nodes that have been members.
     members: BTreeSet<u64>,
     /// Cluster time before which no command may run at a lower level than all initial members support.
-    first_level_until: Duration,
+    first_level_checked_until: Duration,
     /// Latest version of the state machine that all initial members support.
     version: u16,
 }
@@ -77,15 +77,15 @@ impl Features {
             .any(|window| window.begins > 0 && Duration::from_millis(window.begins) < STARTUP_PERIOD);
         let starts_on_earlier_release = shape.upgrade_at > 0;
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
-        let first_level_until =
+        let first_level_checked_until =
             if is_checked { Duration::from_millis(shape.election_min) } else { Duration::ZERO };
         let version = *app.machine_of(1).rules().versions().end();
-        Features { first_level_until, version, ..Features::default() }
+        Features { first_level_checked_until, version, ..Features::default() }
     }
 
     /// Returns whether the level of the first commands is checked.
     pub(super) fn checks_first_level(&self) -> bool {
-        !self.first_level_until.is_zero()
+        !self.first_level_checked_until.is_zero()
     }
 
     /// Checks that a new cluster runs its first commands at the latest level and version. The arguments hold before the entry.
@@ -96,7 +96,7 @@ impl Features {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if command_in(entry).is_some()
-            && time_in(entry).is_some_and(|time| time.elapsed() < self.first_level_until)
+            && time_in(entry).is_some_and(|time| time.elapsed() < self.first_level_checked_until)
         {
             return broken(
                 Rule::Features,

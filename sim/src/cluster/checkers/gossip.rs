@@ -16,7 +16,7 @@ pub struct Gossip {
     /// Epoch and state, by observer and member.
     views: SortedMap<(u64, NodeId), (u64, State)>,
     /// Nodes whose boot number is durable.
-    booted_nodes: BTreeSet<u64>,
+    nodes_with_durable_boot: BTreeSet<u64>,
     /// Nodes that have gossiped since their last check.
     unchecked_nodes: BTreeSet<u64>,
     /// Nodes whose wall clocks were wrong. They may restart with a lower epoch if no peer accepts theirs.
@@ -27,7 +27,7 @@ impl Gossip {
     /// Records that a process of `node` started. It knows no other member.
     pub fn on_start(&mut self, node: u64) {
         self.views.retain(|(observer, _), _| *observer != node);
-        self.booted_nodes.remove(&node);
+        self.nodes_with_durable_boot.remove(&node);
         self.unchecked_nodes.remove(&node);
     }
 
@@ -38,18 +38,18 @@ impl Gossip {
 
     /// Records that a batch of `node` is durable. The first one contains its boot number.
     pub fn on_written(&mut self, node: u64) {
-        self.booted_nodes.insert(node);
+        self.nodes_with_durable_boot.insert(node);
     }
 
     /// Records that `node` has sent gossip or reported an event of it.
-    pub fn mark_dirty(&mut self, node: u64) {
+    pub fn mark_unchecked(&mut self, node: u64) {
         self.unchecked_nodes.insert(node);
     }
 
     /// Checks that `node` gossips only after its boot number is durable.
     pub fn on_send(&mut self, node: u64) -> Verdict {
-        self.mark_dirty(node);
-        if self.booted_nodes.contains(&node) {
+        self.mark_unchecked(node);
+        if self.nodes_with_durable_boot.contains(&node) {
             return Ok(());
         }
         broken(Rule::Gossip, format!("node {node} gossips before its boot number is durable"))
@@ -118,7 +118,7 @@ mod tests {
         gossip.on_written(1);
         assert_eq!(gossip.on_send(1), Ok(()));
         assert_eq!(gossip.on_drained(1, &member(7)), Ok(()));
-        gossip.mark_dirty(1);
+        gossip.mark_unchecked(1);
         assert!(gossip.on_drained(1, &member(6)).is_err(), "its epoch went back");
         gossip.on_start(1);
         assert!(gossip.on_send(1).is_err(), "a new process has a new boot number");

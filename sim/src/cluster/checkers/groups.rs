@@ -85,8 +85,8 @@ impl Groups {
 
     /// Checks a report of a member.
     pub fn on_delivery(&mut self, delivery: Delivery, records: &Records) -> Verdict {
-        let (partition, offsets, how) = match delivery {
-            Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
+        let (partition, offsets, guarantee) = match delivery {
+            Delivery::Processed { partition, offsets, how: guarantee } => (partition, offsets, guarantee),
             Delivery::Finished { member, position, at } => {
                 self.finished_positions
                     .entry((member, position.partition().number))
@@ -109,7 +109,7 @@ impl Groups {
         let are_repeats_allowed = self.may_have_lost_commits || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
-            if how != Processed::Once {
+            if guarantee != Processed::Once {
                 continue;
             }
             let was_committed = core::mem::replace(is_committed, true);
@@ -141,19 +141,26 @@ impl Groups {
             }
             let Some(member) = decode_member(after) else { continue };
             let previous_partitions = decode_member(before).unwrap_or_default().partitions;
-            assignment_indexes
-                .extend(member.partitions.difference(&previous_partitions).map(|number| (*number, *at)));
-            for number in previous_partitions.difference(&member.partitions) {
-                let Some(finished_positions) = self.finished_positions.get(&(member.name.clone(), *number))
+            assignment_indexes.extend(
+                member
+                    .partitions
+                    .difference(&previous_partitions)
+                    .map(|partition_number| (*partition_number, *at)),
+            );
+            for partition_number in previous_partitions.difference(&member.partitions) {
+                let Some(finished_positions) =
+                    self.finished_positions.get(&(member.name.clone(), *partition_number))
                 else {
                     continue;
                 };
-                let Some(assigned_at) = assignment_indexes.get(number) else { continue };
+                let Some(assigned_at) = assignment_indexes.get(partition_number) else { continue };
                 let Some((_, finished_position)) = finished_positions.range(assigned_at..at).next_back()
                 else {
                     continue;
                 };
-                let Some(Some(committed_position)) = committed_positions.get(&keys.position(*number)) else {
+                let Some(Some(committed_position)) =
+                    committed_positions.get(&keys.position(*partition_number))
+                else {
                     continue;
                 };
                 if committed_position.partition() == finished_position.partition()
@@ -174,8 +181,8 @@ impl Groups {
     /// Describes a record that the group has yet to process. `running` are the running nodes.
     pub fn backlog(&self, metadata: &Metadata, running: &BTreeSet<u64>, records: &Records) -> Option<String> {
         let begins_at_end = self.begins_at_end?;
-        let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
-        (0..).take(record.partitions.len()).find_map(|number| {
+        let (topic, topic_record) = metadata.topic_named(FIRST_TOPIC)?;
+        (0..).take(topic_record.partitions.len()).find_map(|number| {
             self.partition_backlog(PartitionId { topic, number }, begins_at_end, metadata, running, records)
         })
     }
@@ -232,10 +239,15 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
         let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
             continue;
         };
-        if let Some(number) =
-            partitions_by_member.values().flatten().find(|number| member.partitions.contains(number))
+        if let Some(partition_number) = partitions_by_member
+            .values()
+            .flatten()
+            .find(|partition_number| member.partitions.contains(partition_number))
         {
-            return broken(Rule::Groups, format!("at index {at}, partition {number} has two owners"));
+            return broken(
+                Rule::Groups,
+                format!("at index {at}, partition {partition_number} has two owners"),
+            );
         }
         partitions_by_member.insert(key, member.partitions);
     }
@@ -253,7 +265,7 @@ pub fn check_commits(changes: &[Change<Entry>], sessions: &SortedMap<LogIndex, L
             member_sessions.insert(key, after.as_ref().and_then(|entry| entry.session));
         } else if let Some(session) = sessions.get(at)
             && position_keys.contains(key)
-            && !member_sessions.values().any(|member| *member == Some(*session))
+            && !member_sessions.values().any(|member_session| *member_session == Some(*session))
         {
             return broken(
                 Rule::Groups,

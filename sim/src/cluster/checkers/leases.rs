@@ -33,14 +33,14 @@ const ENDED_BY_CLIENT: u64 = 0;
 #[derive(Default)]
 pub struct Leases {
     /// Latest cluster time in the log.
-    time: Duration,
+    cluster_time: Duration,
     open_sessions: SortedMap<LogIndex, OpenSession>,
     /// Ends of sessions that the state machines have to learn of.
-    ended: SortedMap<SessionEnd, EndedSession>,
+    expected_ends: SortedMap<SessionEnd, EndedSession>,
     /// Ends of sessions that a state machine has learned of.
     notified_ends: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
-    renewals: u64,
+    renewal_count: u64,
     /// Simulated time until which the client of each session has relied on it, in nanoseconds.
     relied_until_ns: SortedMap<LogIndex, u64>,
 }
@@ -68,7 +68,7 @@ struct OpenSession {
     /// Lowest number of a command that may still be executed.
     oldest_number: u64,
     /// Numbers of the commands that were executed, from the lowest one that may still be repeated.
-    executed: BTreeSet<u64>,
+    executed_numbers: BTreeSet<u64>,
 }
 
 struct EndedSession {
@@ -88,9 +88,9 @@ impl Leases {
     /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now_ns` is the
     /// simulated time in nanoseconds.
     pub fn advance_time(&mut self, index: LogIndex, entry: &[u8], level: u16, now_ns: u64) -> Vec<LogIndex> {
-        let time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
-        self.time = self.time.max(time);
-        let expired = self.open_sessions.iter().filter(|(_, state)| state.expires_at <= self.time);
+        let entry_time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
+        self.cluster_time = self.cluster_time.max(entry_time);
+        let expired = self.open_sessions.iter().filter(|(_, state)| state.expires_at <= self.cluster_time);
         let mut expired: Vec<(Duration, LogIndex)> =
             expired.map(|(session, state)| (state.expires_at, *session)).collect();
         expired.sort_unstable();
@@ -100,16 +100,19 @@ impl Leases {
         for (expires_at, session) in &expired {
             let lifetime = self.open_sessions.remove(session).expect("it was open").lifetime;
             if level >= LEASES {
-                let ended =
-                    EndedSession { lifetime, delay: self.time - *expires_at, committed_at_ns: now_ns };
-                self.ended.insert(SessionEnd { session: *session, index }, ended);
+                let ended = EndedSession {
+                    lifetime,
+                    delay: self.cluster_time - *expires_at,
+                    committed_at_ns: now_ns,
+                };
+                self.expected_ends.insert(SessionEnd { session: *session, index }, ended);
             }
         }
         expired.into_iter().map(|(_, session)| session).collect()
     }
 
     /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
-    pub fn evicts(&self, entry: &[u8], level: u16) -> bool {
+    pub fn evicts_session(&self, entry: &[u8], level: u16) -> bool {
         level < SESSIONS_END
             && self.open_sessions.len() >= Knob::Sessions.or(usize::MAX)
             && lifetime_in(entry).is_some()
@@ -121,7 +124,7 @@ impl Leases {
             for (_, state) in self.open_sessions.iter_mut().filter(|(id, _)| sessions.contains(id)) {
                 state.is_terminated = true;
                 if release == Release::UnsafeImmediate {
-                    state.expires_at = state.expires_at.min(self.time);
+                    state.expires_at = state.expires_at.min(self.cluster_time);
                 }
             }
         }
@@ -137,8 +140,8 @@ impl Leases {
             used_slots += live_sessions.filter(|state| state.owner == owner).count() + capacity / 16;
         }
         if used_slots < capacity {
-            let expires_at = self.time + lifetime;
-            let executed = BTreeSet::new();
+            let expires_at = self.cluster_time + lifetime;
+            let executed_numbers = BTreeSet::new();
             self.open_sessions.insert(
                 index,
                 OpenSession {
@@ -148,7 +151,7 @@ impl Leases {
                     lifetime,
                     expires_at,
                     oldest_number: 0,
-                    executed,
+                    executed_numbers,
                 },
             );
         }
@@ -157,7 +160,7 @@ impl Leases {
     /// Returns whether the caller of an entry may use its session, which it may claim. A refused entry can still renew it.
     pub fn admit_caller(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
         let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return false };
-        if state.expires_at <= self.time || state.is_terminated {
+        if state.expires_at <= self.cluster_time || state.is_terminated {
             return false;
         }
         let (caller, _) = split_caller(entry);
@@ -172,45 +175,53 @@ impl Leases {
             // In the remaining cases, a restricted client uses a session without an owner. It may renew it, but not end it.
             None if command.is_empty() && ticket.number == Ticket::END => return false,
             None if command.is_empty() => {
-                state.expires_at = self.time + state.lifetime;
+                state.expires_at = self.cluster_time + state.lifetime;
                 return false;
             }
             None if state.claimant.is_some() => return state.claimant == Some(caller),
             None => {
                 state.claimant = Some(caller);
-                state.oldest_number = state.executed.last().map_or(state.oldest_number, |last| last + 1);
+                state.oldest_number =
+                    state.executed_numbers.last().map_or(state.oldest_number, |last| last + 1);
             }
         }
         true
     }
 
     /// Renews the session of the command at an index, or ends it.
-    pub fn renew(&mut self, index: LogIndex, ticket: &Ticket, command: &[u8], level: u16) -> CommandEffect {
-        let time = self.time;
+    pub fn apply_command(
+        &mut self,
+        index: LogIndex,
+        ticket: &Ticket,
+        command: &[u8],
+        level: u16,
+    ) -> CommandEffect {
+        let cluster_time = self.cluster_time;
         let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return CommandEffect::Nothing };
-        if state.expires_at <= time {
+        if state.expires_at <= cluster_time {
             return CommandEffect::Nothing;
         }
-        state.expires_at = time + state.lifetime;
+        state.expires_at = cluster_time + state.lifetime;
         if !command.is_empty() || level >= SESSIONS_END {
             state.oldest_number = state.oldest_number.max(ticket.oldest);
-            state.executed = state.executed.split_off(&state.oldest_number);
+            state.executed_numbers = state.executed_numbers.split_off(&state.oldest_number);
         }
         if !command.is_empty() {
-            let is_new = ticket.number >= state.oldest_number && !state.executed.contains(&ticket.number);
+            let is_new =
+                ticket.number >= state.oldest_number && !state.executed_numbers.contains(&ticket.number);
             if is_new {
-                state.executed.insert(ticket.number);
+                state.executed_numbers.insert(ticket.number);
             }
-            if state.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
+            if state.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
                 state.oldest_number =
-                    state.executed.pop_first().map_or(state.oldest_number, |oldest| oldest + 1);
+                    state.executed_numbers.pop_first().map_or(state.oldest_number, |oldest| oldest + 1);
             }
             return if is_new { CommandEffect::Executes } else { CommandEffect::Nothing };
         }
         if level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open_sessions.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
-            self.ended.insert(
+            self.expected_ends.insert(
                 end,
                 EndedSession {
                     lifetime: Duration::ZERO,
@@ -220,14 +231,14 @@ impl Leases {
             );
             return CommandEffect::Ends;
         }
-        self.renewals += 1;
+        self.renewal_count += 1;
         CommandEffect::Nothing
     }
 
     /// Ends all sessions, as a recovery does, and returns them.
     pub fn on_recovery(&mut self) -> Vec<LogIndex> {
         let open_sessions = core::mem::take(&mut self.open_sessions);
-        *self = Leases { time: self.time, ..Leases::default() };
+        *self = Leases { cluster_time: self.cluster_time, ..Leases::default() };
         open_sessions.into_keys().collect()
     }
 
@@ -242,8 +253,8 @@ impl Leases {
     }
 
     /// Checks that no session has expired before the time that its client was promised.
-    pub fn check_promises(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
-        for (SessionEnd { session, index }, ended) in &self.ended {
+    pub fn check_no_early_expiry(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
+        for (SessionEnd { session, index }, ended) in &self.expected_ends {
             if ended.committed_at_ns == ENDED_BY_CLIENT {
                 continue;
             }
@@ -272,30 +283,37 @@ impl Leases {
     }
 
     /// Returns the indexes at which sessions have ended.
-    pub fn ends(&self) -> BTreeSet<LogIndex> {
-        self.ended.keys().map(|end| end.index).collect()
+    pub fn end_indexes(&self) -> BTreeSet<LogIndex> {
+        self.expected_ends.keys().map(|end| end.index).collect()
     }
 
     /// Returns the number of commands that only renewed a session.
-    pub fn renewals(&self) -> u64 {
-        self.renewals
+    pub fn renewal_count(&self) -> u64 {
+        self.renewal_count
     }
 
-    /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `read_index`, and
+    /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `last_read_index`, and
     /// some state machine has applied it up to `applied`.
-    pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
-        if let Some(end) =
-            self.notified_ends.iter().find(|end| end.index <= read_index && !self.ended.contains_key(*end))
+    pub fn check(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
+        if let Some(end) = self
+            .notified_ends
+            .iter()
+            .find(|end| end.index <= last_read_index && !self.expected_ends.contains_key(*end))
         {
             let SessionEnd { session, index } = end;
-            let expected = self.ended.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
+            let expected =
+                self.expected_ends.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
             let description = format!(
                 "session {session} ended at index {index}, by the times in the log it ends at {expected:?}"
             );
             return broken(Rule::Leases, description);
         }
-        let checked_until = read_index.min(applied);
-        match self.ended.keys().find(|end| end.index <= checked_until && !self.notified_ends.contains(*end)) {
+        let checked_until = last_read_index.min(applied);
+        match self
+            .expected_ends
+            .keys()
+            .find(|end| end.index <= checked_until && !self.notified_ends.contains(*end))
+        {
             None => Ok(()),
             Some(SessionEnd { session, index }) => {
                 let description =
@@ -310,7 +328,7 @@ impl Leases {
     pub fn check_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
         let is_late =
             |ended: &EndedSession| ended.committed_at_ns >= healthy_since_ns && ended.delay > delay_max;
-        match self.ended.iter().find(|(_, ended)| is_late(ended)) {
+        match self.expected_ends.iter().find(|(_, ended)| is_late(ended)) {
             None => Ok(()),
             Some((SessionEnd { session, .. }, EndedSession { delay, .. })) => {
                 let description = format!("session {session} of a healthy cluster ended {delay:?} too late");
@@ -331,8 +349,8 @@ fn split_caller(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
 /// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
     let (_, body) = split_caller(entry);
-    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(body).ok()?;
-    (kind == OPEN_SESSION_KIND).then_some(Duration::from_millis(lifetime))
+    let (kind, _, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
+    (kind == OPEN_SESSION_KIND).then_some(Duration::from_millis(lifetime_ms))
 }
 
 #[cfg(test)]
@@ -361,7 +379,7 @@ mod tests {
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.advance_time(LogIndex::new(3), &renewal, LEASES, 0), []);
-        assert_eq!(leases.renew(LogIndex::new(3), &ticket, b"", LEASES), CommandEffect::Nothing);
+        assert_eq!(leases.apply_command(LogIndex::new(3), &ticket, b"", LEASES), CommandEffect::Nothing);
         let command = |time| Proposal::Command(Bytes::from("a")).seal(at(time));
         assert_eq!(leases.advance_time(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
         assert_eq!(leases.advance_time(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
@@ -401,7 +419,7 @@ mod tests {
         );
         let index = LogIndex::new(9);
         let renew = |leases: &mut Leases, number, oldest, command: &[u8]| {
-            leases.renew(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)
+            leases.apply_command(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)
         };
         assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Executes);
         assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Nothing);
@@ -409,6 +427,6 @@ mod tests {
         assert_eq!(renew(&mut leases, 2, 2, b"a"), CommandEffect::Nothing, "its client has given it up");
         assert_eq!(renew(&mut leases, Ticket::END, 4, b""), CommandEffect::Ends);
         assert_eq!(renew(&mut leases, 4, 4, b"d"), CommandEffect::Nothing);
-        assert_eq!(leases.ends(), BTreeSet::from([index]));
+        assert_eq!(leases.end_indexes(), BTreeSet::from([index]));
     }
 }

@@ -13,9 +13,9 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Number of writes that a hello may wait for.
-const WRITES_MAX: u64 = 2;
+const WRITES_BEFORE_HELLO_MAX: u64 = 2;
 /// Number of heartbeats to the controller, about 100 ms apart or more, within which a follower fetches.
-const HEARTBEATS_MAX: u64 = 25;
+const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
 
 /// Remembers the connections of each node.
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct NodeLinks {
     step_requests: BTreeSet<RequestId>,
     is_leaderless: bool,
     /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
-    has_applied: bool,
+    has_just_applied: bool,
     /// Applied index at the end of the last step.
     applied: LogIndex,
     /// Number of heartbeats to the controller since the last fetch, while a fetch was due.
@@ -53,7 +53,7 @@ struct Link {
 impl NodeLinks {
     /// Returns whether a request for changes has waited since an earlier step, and nothing was applied meanwhile.
     fn is_idle_poll(&self, id: RequestId, applied: LogIndex) -> bool {
-        applied == self.applied && !self.has_applied && !self.step_requests.contains(&id)
+        applied == self.applied && !self.has_just_applied && !self.step_requests.contains(&id)
     }
 
     /// Checks whether there have been links to `node`, and all of them are down.
@@ -96,8 +96,10 @@ impl Links {
                 for write_count in state.awaiting_hello.values_mut() {
                     *write_count += 1;
                 }
-                if let Some((name, _)) =
-                    state.awaiting_hello.iter().find(|(_, write_count)| **write_count > WRITES_MAX)
+                if let Some((name, _)) = state
+                    .awaiting_hello
+                    .iter()
+                    .find(|(_, write_count)| **write_count > WRITES_BEFORE_HELLO_MAX)
                 {
                     return broken(Rule::Formation, format!("node {node} does not greet the node at {name}"));
                 }
@@ -153,7 +155,7 @@ impl Links {
             state.heartbeats_since_fetch = 0;
         }
         match state.heartbeats_since_fetch {
-            ..=HEARTBEATS_MAX => Ok(()),
+            ..=HEARTBEATS_WITHOUT_FETCH_MAX => Ok(()),
             heartbeats => broken(
                 Rule::Records,
                 format!("node {node} follows a partition, and has not fetched for {heartbeats} heartbeats"),
@@ -166,7 +168,7 @@ impl Links {
         let state = self.nodes.entry(node).or_default();
         let has_applied = state.applied != applied;
         state.applied = applied;
-        state.has_applied = has_applied || (has_more_work && state.has_applied);
+        state.has_just_applied = has_applied || (has_more_work && state.has_just_applied);
         state.requests_since_link_change.clear();
         if !has_more_work {
             state.step_requests.clear();

@@ -22,12 +22,12 @@ impl Liveness {
         else {
             return Ok(());
         };
-        let healed_nodes =
+        let healed_phrase =
             if *called < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
         let bound_ms = shape.service_bound();
         broken(
             Rule::Liveness,
-            format!("{bound_ms} ms after {healed_nodes} healed, {ticket:?} ended as {outcome:?}"),
+            format!("{bound_ms} ms after {healed_phrase} healed, {ticket:?} ended as {outcome:?}"),
         )
     }
 
@@ -58,11 +58,11 @@ pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl It
     let quorum_phase = recovered_at_ns(shape.faults_until)..shape.quorum_until * MILLISECOND;
     // In liveness mode, `Rule::Availability` covers the calls of that phase.
     let checks_quorum_phase = shape.trial != Some(Trial::Lasting);
-    let all_healed_at = recovered_at_ns(shape.quorum_until);
+    let all_recovered_at_ns = recovered_at_ns(shape.quorum_until);
     history.operations().iter().filter(move |Operation { called, returned, .. }| {
         let is_in_quorum_phase =
             quorum_phase.contains(called) && returned.is_some_and(|at| at < quorum_phase.end);
-        *called >= all_healed_at || (checks_quorum_phase && is_in_quorum_phase)
+        *called >= all_recovered_at_ns || (checks_quorum_phase && is_in_quorum_phase)
     })
 }
 

@@ -63,7 +63,7 @@ impl LogMatching {
         let log = self.logs.entry(node).or_default();
         if let Some(snapshot) = snapshot {
             // A snapshot gets the hash of the log prefix that it replaces, if any node has written that prefix.
-            let known_hash = self.prefixes.get(&snapshot.at).map(|first| first.hash);
+            let known_hash = self.prefixes.get(&snapshot.at).map(|first_write| first_write.hash);
             log.restart_at(snapshot, known_hash);
         }
         for entry in entries {
@@ -73,10 +73,11 @@ impl LogMatching {
             let Some(hash) = log.append(entry) else {
                 return broken(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
             };
-            let FirstWrite { node: first, hash: first_hash } =
+            let FirstWrite { node: first_node, hash: first_hash } =
                 *self.prefixes.entry(entry.at).or_insert(FirstWrite { node, hash });
             if hash != first_hash {
-                let description = format!("the logs of nodes {first} and {node} differ up to {:?}", entry.at);
+                let description =
+                    format!("the logs of nodes {first_node} and {node} differ up to {:?}", entry.at);
                 return broken(Rule::LogMatching, description);
             }
         }
@@ -87,7 +88,7 @@ impl LogMatching {
     pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
-        log.restart_at(snapshot, self.prefixes.get(&snapshot.at).map(|first| first.hash));
+        log.restart_at(snapshot, self.prefixes.get(&snapshot.at).map(|first_write| first_write.hash));
         for entry in durable.entries.iter() {
             log.append(entry);
         }

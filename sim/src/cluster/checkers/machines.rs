@@ -30,7 +30,7 @@ const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Machines {
     /// The longest election timeout; `None` if it is not known.
-    lag_max: Option<Duration>,
+    apply_lag_max: Option<Duration>,
     nodes: SortedMap<u64, Process>,
 }
 
@@ -41,20 +41,20 @@ struct Process {
     /// Index of a command that the node has appended and sent in this step.
     appended_index: Option<LogIndex>,
     /// The last timers that the node has written to its log.
-    burst: Option<Burst>,
+    burst: Option<TimerBurst>,
     /// The burst before `burst`, if that one began in this step.
-    previous_burst: Option<Burst>,
+    previous_burst: Option<TimerBurst>,
     /// The last command that the node has written in this step, with its cluster time.
     written_command: Option<WrittenCommand>,
-    overdue: Option<OverdueTimer>,
+    overdue_timer: Option<OverdueTimer>,
     has_failed_to_restore: bool,
     /// Time of the failure before this step, by the node's clock.
-    failed_at: Option<Instant>,
+    restore_failed_at: Option<Instant>,
 }
 
 /// Timer entries with the same term and time.
 #[derive(Clone, Copy)]
-struct Burst {
+struct TimerBurst {
     last: Position,
     time: Option<ClusterTime>,
     entry_count: u64,
@@ -65,7 +65,7 @@ struct Burst {
 struct OverdueTimer {
     deadline: Duration,
     /// Number of commands that have overtaken the timer.
-    commands: u64,
+    overtaking_count: u64,
     last: WrittenCommand,
 }
 
@@ -78,7 +78,7 @@ struct WrittenCommand {
 impl Machines {
     /// Creates the checker for nodes with this longest election timeout.
     pub fn new(election_max: Duration) -> Machines {
-        Machines { lag_max: Some(election_max), nodes: SortedMap::new() }
+        Machines { apply_lag_max: Some(election_max), nodes: SortedMap::new() }
     }
 
     /// Records that a process of `node` started.
@@ -110,17 +110,17 @@ impl Machines {
     pub fn on_step_end<M: StateMachine>(
         &mut self,
         node: u64,
-        machine: &Node<Recorded<M>>,
+        running_node: &Node<Recorded<M>>,
         local_time: Instant,
     ) -> Verdict {
         let process = self.nodes.entry(node).or_default();
-        process.last_index = match machine.indexes() {
-            Some(indexes) if machine.commands_waiting() == 0 => Some(indexes.last),
+        process.last_index = match running_node.indexes() {
+            Some(indexes) if running_node.commands_waiting() == 0 => Some(indexes.last),
             Some(_) | None => None,
         };
         if process.has_failed_to_restore {
             process.has_failed_to_restore = false;
-            let previous_failure = process.failed_at.replace(local_time);
+            let previous_failure = process.restore_failed_at.replace(local_time);
             if previous_failure.is_some_and(|previous_at| local_time < previous_at + RESTORE_BACKOFF) {
                 return broken(
                     Rule::Efficiency,
@@ -128,14 +128,14 @@ impl Machines {
                 );
             }
         }
-        process.check_timers(node, machine)?;
-        process.check_overdue(node, machine)?;
+        process.check_timer_burst(node, running_node)?;
+        process.check_overdue(node, running_node)?;
         let Some(index) = process.appended_index.take() else { return Ok(()) };
-        if machine.pending_task().is_none() {
+        if running_node.pending_task().is_none() {
             return Ok(());
         }
-        let lag = machine.health().apply_lag;
-        if self.lag_max.is_some_and(|lag_max| lag >= lag_max) {
+        let lag = running_node.health().apply_lag;
+        if self.apply_lag_max.is_some_and(|lag_max| lag >= lag_max) {
             return broken(
                 Rule::Resources,
                 format!("node {node} appends a command at {index} while it is {lag:?} behind"),
@@ -153,7 +153,7 @@ impl Process {
     fn record_written(&mut self, entry: &Entry) {
         let Some(content) = entry.command() else { return };
         if is_timer(content) {
-            self.overdue = None;
+            self.overdue_timer = None;
             self.record_timer(entry.at, time_in(content));
         } else if is_command(entry) {
             self.written_command =
@@ -162,28 +162,31 @@ impl Process {
     }
 
     /// Checks that a leader does not keep appending commands instead of a timer that it knows to be due.
-    fn check_overdue<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) -> Verdict {
+    fn check_overdue<M: StateMachine>(&mut self, node: u64, running_node: &Node<Recorded<M>>) -> Verdict {
         let written_command = self.written_command.take();
-        let fires_timers = machine.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
-            && machine.metadata().feature_level() >= TIMERS;
-        let deadline = if fires_timers { machine.state_machine().reported_deadline() } else { None };
-        if self.overdue.is_some_and(|overdue| Some(overdue.deadline) != deadline) {
-            self.overdue = None;
+        let fires_timers = running_node.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
+            && running_node.metadata().feature_level() >= TIMERS;
+        let deadline = if fires_timers { running_node.state_machine().reported_deadline() } else { None };
+        if self.overdue_timer.is_some_and(|overdue| Some(overdue.deadline) != deadline) {
+            self.overdue_timer = None;
         }
         let Some(deadline) = deadline else { return Ok(()) };
         let Some(written_command) = written_command else { return Ok(()) };
-        let Some(indexes) = machine.indexes() else { return Ok(()) };
+        let Some(indexes) = running_node.indexes() else { return Ok(()) };
         let time = written_command.time;
         if time <= deadline {
             return Ok(());
         }
-        let overdue =
-            self.overdue.get_or_insert(OverdueTimer { deadline, commands: 1, last: written_command });
+        let overdue = self.overdue_timer.get_or_insert(OverdueTimer {
+            deadline,
+            overtaking_count: 1,
+            last: written_command,
+        });
         if overdue.last.index <= indexes.applied && overdue.last.time + OVERTAKING_INTERVAL <= time {
-            overdue.commands += 1;
+            overdue.overtaking_count += 1;
             overdue.last = written_command;
         }
-        if overdue.commands > OVERTAKING_COMMANDS_MAX {
+        if overdue.overtaking_count > OVERTAKING_COMMANDS_MAX {
             let description = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
             return broken(Rule::Liveness, description);
         }
@@ -193,19 +196,19 @@ impl Process {
     fn record_timer(&mut self, at: Position, time: Option<ClusterTime>) {
         match &mut self.burst {
             Some(burst) if burst.last.term == at.term && burst.time == time => {
-                *burst = Burst { last: at, time, entry_count: burst.entry_count + 1 }
+                *burst = TimerBurst { last: at, time, entry_count: burst.entry_count + 1 }
             }
             Some(_) | None => {
-                self.previous_burst = self.burst.replace(Burst { last: at, time, entry_count: 1 })
+                self.previous_burst = self.burst.replace(TimerBurst { last: at, time, entry_count: 1 })
             }
         }
     }
 
     /// Checks the timers that a leader has written in this step.
-    fn check_timers<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) -> Verdict {
+    fn check_timer_burst<S: StateMachine>(&mut self, node: u64, running_node: &Node<S>) -> Verdict {
         let Some(previous_burst) = self.previous_burst.take() else { return Ok(()) };
-        let Some(soft_state) = machine.standing() else { return Ok(()) };
-        let Some(indexes) = machine.indexes() else { return Ok(()) };
+        let Some(soft_state) = running_node.standing() else { return Ok(()) };
+        let Some(indexes) = running_node.indexes() else { return Ok(()) };
         if soft_state.role != Role::Leader || previous_burst.last.term != soft_state.term {
             return Ok(());
         }

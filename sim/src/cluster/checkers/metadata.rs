@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Default)]
 pub struct MetadataRules {
     /// The metadata after the command at each index.
-    states: SortedMap<LogIndex, FirstState>,
+    first_states: SortedMap<LogIndex, FirstState>,
     /// Leader in each leader epoch.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
     /// Last epochs of each partition that each node had.
@@ -48,7 +48,7 @@ impl MetadataRules {
 
     /// Records that the cluster continues with one node, which has the committed log up to `common_prefix_end`.
     pub fn on_recovery(&mut self, common_prefix_end: LogIndex) {
-        self.states.split_off(&common_prefix_end.next());
+        self.first_states.split_off(&common_prefix_end.next());
         self.epochs.clear();
         self.unchecked_changes.clear();
         self.hashes.clear();
@@ -81,14 +81,15 @@ impl MetadataRules {
     fn check(&mut self, node: u64, at: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
         let violation =
             |description: String| broken(Rule::Metadata, format!("node {node} at {at}: {description}"));
-        let first = *self.states.entry(at).or_insert(FirstState { hash, node });
+        let first = *self.first_states.entry(at).or_insert(FirstState { hash, node });
         if first.hash != hash {
             return violation(format!("its metadata is not that of node {} at the same index", first.node));
         }
-        for (topic, record) in metadata.topics() {
-            for (number, partition) in (0..).zip(&record.partitions) {
+        for (topic, topic_record) in metadata.topics() {
+            for (number, partition) in (0..).zip(&topic_record.partitions) {
                 let id = PartitionId { topic, number };
-                if let Err(description) = check_partition(partition, record.spec.min_in_sync, metadata) {
+                if let Err(description) = check_partition(partition, topic_record.spec.min_in_sync, metadata)
+                {
                     return violation(format!("partition {id}: {description}: {partition:?}"));
                 }
                 let key = (id, partition.leader_epoch);

@@ -152,7 +152,7 @@ pub struct Checkers {
     ignored_rules: BTreeSet<Rule>,
     elections: ElectionSafety,
     append_only: LeaderAppendOnly,
-    logs: LogMatching,
+    log_matching: LogMatching,
     committed: Committed,
     monotone: Monotone,
     /// The commands that the state machines have applied, with their results.
@@ -344,7 +344,7 @@ impl Checkers {
     /// Excludes a node from most checks.
     pub fn ignore_node(&mut self, node: u64) {
         self.damaged_nodes.insert(node);
-        self.clusters.ignore(node);
+        self.clusters.mark_foreign(node);
     }
 
     /// Checks whether a fault occurred that Raft does not tolerate (see [`Checkers::stop_checking`]).

@@ -89,11 +89,11 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     };
     // It may have proceeded only while its own entry was there.
     let own_entry = entries.get(&tenure.token);
-    let proceeded_by = match own_entry.and_then(|entry| entry.deleted_at) {
+    let proceeded_at_latest = match own_entry.and_then(|entry| entry.deleted_at) {
         Some(deleted_at) => LogIndex::new(deleted_at.value() - 1).min(tenure.since),
         None => tenure.since,
     };
-    let entries_ahead = || queue_at(proceeded_by).filter(|(token, _)| **token < tenure.token);
+    let entries_ahead = || queue_at(proceeded_at_latest).filter(|(token, _)| **token < tenure.token);
     let exclusive_count = entries_ahead().filter(|(_, entry)| !entry.key.ends_with(b"shared")).count();
     if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
         let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
@@ -103,9 +103,9 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
         );
     }
     if let Turn::Participants(required_count) = tenure.turn {
-        let mut arrivals =
+        let mut arrival_indexes =
             queue().map(|(token, _)| *token).filter(|token| (tenure.token..=tenure.since).contains(token));
-        let was_full = arrivals.any(|index| queue_at(index).count() >= required_count);
+        let was_full = arrival_indexes.any(|index| queue_at(index).count() >= required_count);
         if !was_full {
             return broken(Rule::MutualExclusion, format!("{tenure:?} passed a barrier that was never full"));
         }
@@ -133,28 +133,29 @@ impl MutualExclusion {
         session_end_indexes: &BTreeSet<LogIndex>,
     ) -> usize {
         let entries = queue_entries(changes);
-        let deleted_at = self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deleted_at);
-        deleted_at.filter(|at| session_end_indexes.contains(at)).count()
+        let deletion_indexes =
+            self.tenures.iter().filter_map(|tenure| entries.get(&tenure.token)?.deleted_at);
+        deletion_indexes.filter(|at| session_end_indexes.contains(at)).count()
     }
 
-    /// Checks all holders against the changes of the log, which was read up to `read_index`.
+    /// Checks all holders against the changes of the log, which was read up to `last_read_index`.
     ///
     /// `try_excuse` tells whether a wrong clock may have ended a lease early at this time.
     pub fn check(
         &self,
         changes: &[Change<Entry>],
-        read_index: LogIndex,
+        last_read_index: LogIndex,
         try_excuse: &mut dyn FnMut(Duration) -> bool,
     ) -> Verdict {
         let entries = queue_entries(changes);
         if let Some((token, QueueEntry { key, .. })) =
-            entries.iter().find(|(token, entry)| self.has_left(entry.key, **token))
+            entries.iter().find(|(token, entry)| self.had_left_before(entry.key, **token))
         {
             let description =
                 format!("the place {key:?} is in its queue at index {token}, after its client had left");
             return broken(Rule::MutualExclusion, description);
         }
-        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read_index) {
+        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= last_read_index) {
             check_log_order(tenure, &entries)?;
             if let Err(overlap) = self.check_real_time(tenure)
                 && !try_excuse(Duration::from_nanos(tenure.from))
@@ -166,7 +167,7 @@ impl MutualExclusion {
     }
 
     /// Checks whether the participant with this key had left its queue before its entry was created.
-    fn has_left(&self, key: &Bytes, token: LogIndex) -> bool {
+    fn had_left_before(&self, key: &Bytes, token: LogIndex) -> bool {
         self.departures.iter().any(|departure| departure.index < token && departure.keys.contains(key))
     }
 

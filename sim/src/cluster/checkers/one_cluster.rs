@@ -54,12 +54,12 @@ impl OneCluster {
     }
 
     /// Treats `node` as a member of another cluster.
-    pub fn ignore(&mut self, node: u64) {
+    pub fn mark_foreign(&mut self, node: u64) {
         self.foreign_nodes.insert(node);
     }
 
     /// Allows both clusters to acknowledge writes until a time.
-    pub fn excuse(&mut self, until: Duration) {
+    pub fn excuse_until(&mut self, until: Duration) {
         self.excused_until = until;
     }
 

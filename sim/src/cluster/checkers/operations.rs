@@ -29,7 +29,7 @@ impl Checkers {
         let predecessors = self.procedures.predecessors(id);
         self.record_check(
             Rule::Readiness,
-            Readiness::check_duties(id, members, machine.metadata(), predecessors),
+            Readiness::check_role_and_replicas(id, members, machine.metadata(), predecessors),
         );
     }
 

@@ -22,13 +22,13 @@ use crate::cluster::app::{Application, Call, Executed, Ticket};
 /// Time and ticket of the latest call among all operations that come earlier in the log.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct LatestCall {
-    called: u64,
+    called_ns: u64,
     ticket: Ticket,
 }
 
 impl LatestCall {
     fn of(operation: &Operation) -> LatestCall {
-        LatestCall { called: operation.called, ticket: operation.ticket }
+        LatestCall { called_ns: operation.called, ticket: operation.ticket }
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         queries.retain(|query| !reads_database(app, query));
     }
     // Precedes every real call.
-    let mut latest_call = LatestCall { called: 0, ticket: Ticket { client: 0, operation: 0 } };
+    let mut latest_call = LatestCall { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
     for Executed { index, command: ticketed_command, version: entry_version, .. } in
         replay_order(app, commands)
     {
@@ -66,22 +66,22 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
             machine.apply_in(&context, ticketed_command);
             continue;
         }
-        let unexplained = || {
+        let unexplained_entry = || {
             broken(
                 Rule::Oracle,
                 format!("index {index} holds what no client sent, or what stands elsewhere, too"),
             )
         };
-        let Some((ticket, command)) = Ticket::unwrap(ticketed_command) else { return unexplained() };
-        let Some(operation) = history.find(ticket) else { return unexplained() };
+        let Some((ticket, command)) = Ticket::unwrap(ticketed_command) else { return unexplained_entry() };
+        let Some(operation) = history.find(ticket) else { return unexplained_entry() };
         let was_sent = matches!(&operation.call, Call::Command(sent) if sent == command);
         let is_first_execution = executed_tickets.insert(ticket);
         if !was_sent || !is_first_execution {
-            return unexplained();
+            return unexplained_entry();
         }
-        let answer = machine.apply_in(&context, command);
+        let expected_answer = machine.apply_in(&context, command);
         if !is_answer_to_lost_execution(operation, index, commands) {
-            check_answer(index, operation, &answer, latest_call)?;
+            check_answer(index, operation, &expected_answer, latest_call)?;
         }
         latest_call = latest_call.max(LatestCall::of(operation));
     }
@@ -99,10 +99,10 @@ fn replay_order<'a>(
         None => (LogIndex::default(), &[][..]),
     };
     let before_recovery = commands.in_order().filter(move |executed| {
-        let is_lost = || is_missing_in_database(commands, executed.index) && is_for_database(app, executed);
+        let is_lost = || is_missing_in_database(commands, executed.index) && writes_database(app, executed);
         executed.index < log_continues_at && !is_lost()
     });
-    let only_in_database = ahead_of_log.iter().filter(move |executed| is_for_database(app, executed));
+    let only_in_database = ahead_of_log.iter().filter(move |executed| writes_database(app, executed));
     let after_recovery = commands.in_order().filter(move |executed| executed.index >= log_continues_at);
     before_recovery.chain(only_in_database).chain(after_recovery)
 }
@@ -118,7 +118,7 @@ fn reads_database(app: &impl Application, query: &Operation) -> bool {
 }
 
 /// Checks the same for a command.
-fn is_for_database(app: &impl Application, executed: &Executed) -> bool {
+fn writes_database(app: &impl Application, executed: &Executed) -> bool {
     let command = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, command)| command);
     !app.coordinates() || command.starts_with(&own_command(&[]))
 }
@@ -129,8 +129,8 @@ fn is_answer_to_lost_execution(
     index: LogIndex,
     commands: &StateMachineSafety,
 ) -> bool {
-    let Outcome::Done { index: received, .. } = &operation.outcome else { return false };
-    *received != index && commands.may_be_lost(*received)
+    let Outcome::Done { index: answered_index, .. } = &operation.outcome else { return false };
+    *answered_index != index && commands.may_be_lost(*answered_index)
 }
 
 /// Returns the answered queries, by the index at which each one was answered.
@@ -163,15 +163,21 @@ fn check_queries<M: StateMachine>(
 }
 
 /// Checks the answer that the client of `operation` received.
-fn check_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest_call: LatestCall) -> Verdict {
-    let Outcome::Done { answer: received, .. } = &operation.outcome else { return Ok(()) };
+fn check_answer(
+    index: LogIndex,
+    operation: &Operation,
+    expected_answer: &Bytes,
+    latest_call: LatestCall,
+) -> Verdict {
+    let Outcome::Done { answer: received_answer, .. } = &operation.outcome else { return Ok(()) };
     let ticket = operation.ticket;
-    if received != answer {
-        let description =
-            format!("{ticket:?} at index {index} was answered {received:?}, the log says {answer:?}");
+    if received_answer != expected_answer {
+        let description = format!(
+            "{ticket:?} at index {index} was answered {received_answer:?}, the log says {expected_answer:?}"
+        );
         return broken(Rule::Oracle, description);
     }
-    if operation.returned.is_some_and(|returned| returned < latest_call.called) {
+    if operation.returned.is_some_and(|returned| returned < latest_call.called_ns) {
         let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
             latest_call.ticket

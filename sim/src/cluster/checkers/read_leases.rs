@@ -37,7 +37,7 @@ impl ReadLeases {
     /// Records a message that `node` sends.
     pub fn on_send(&mut self, node: u64, message: &Message) {
         if matches!(&message.body, Body::Vote(_))
-            || matches!(&message.body, Body::VoteResponse(verdict) if verdict.granted)
+            || matches!(&message.body, Body::VoteResponse(response) if response.granted)
         {
             self.voted_term.insert(node, message.term);
         }
@@ -79,12 +79,12 @@ impl ReadLeases {
                 return violation("across a membership change");
             }
         }
-        let is_bound = |node: &NodeId| {
+        let is_bound_by_promise = |node: &NodeId| {
             let has_heard = node.value() == leader
                 || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= heard_since);
             has_heard && self.voted_term.get(&node.value()).is_none_or(|voted_term| *voted_term <= term)
         };
-        let bound_voters: BTreeSet<NodeId> = members.members().filter(is_bound).collect();
+        let bound_voters: BTreeSet<NodeId> = members.members().filter(is_bound_by_promise).collect();
         if members.is_quorum(&bound_voters) {
             return Ok(());
         }

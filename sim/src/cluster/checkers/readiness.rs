@@ -54,23 +54,25 @@ impl Readiness {
     /// Checks that a node which reports that it is ready has caught up.
     pub fn check_log(&self, node: NodeId, applied: LogIndex, now: Duration) -> Verdict {
         let commit_at_start = self.commit_at_start.get(&node.value()).copied().unwrap_or_default();
-        let expected = match self.commits.front() {
+        let required_index = match self.commits.front() {
             Some((committed_at, index)) if *committed_at + CATCH_UP_VALIDITY <= now => {
                 commit_at_start.max(*index)
             }
             Some(_) | None => commit_at_start,
         };
-        if applied >= expected {
+        if applied >= required_index {
             return Ok(());
         }
         readiness_violation(
             node,
-            &format!("it has applied only {applied}, and {expected} was committed before its last check"),
+            &format!(
+                "it has applied only {applied}, and {required_index} was committed before its last check"
+            ),
         )
     }
 
     /// Checks the role and the replicas of a node that reports that it is ready. It replaces the nodes in `predecessors`.
-    pub fn check_duties(
+    pub fn check_role_and_replicas(
         node: NodeId,
         members: &Membership,
         metadata: &Metadata,
@@ -91,9 +93,9 @@ impl Readiness {
         {
             return violation(format!("it is not in sync for {id}"));
         }
-        let candidates =
+        let non_draining_members =
             metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
-        let is_newest_member = candidates.map(|(candidate, _)| candidate).max() == Some(node);
+        let is_newest_member = non_draining_members.map(|(candidate, _)| candidate).max() == Some(node);
         if is_newest_member
             && let Some(id) = members
                 .removed()
@@ -135,7 +137,7 @@ mod tests {
         checker.on_commit(LogIndex::new(9), Duration::from_secs(1));
         let passes = |applied, predecessors: &[NodeId], seconds| {
             let log = checker.check_log(node, LogIndex::new(applied), Duration::from_secs(seconds));
-            log.and(Readiness::check_duties(node, &members, &metadata, predecessors)).is_ok()
+            log.and(Readiness::check_role_and_replicas(node, &members, &metadata, predecessors)).is_ok()
         };
         assert_eq!(
             [passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former_member], 2)],

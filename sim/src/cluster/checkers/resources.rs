@@ -19,7 +19,7 @@ const BATCH_BYTES_MAX: usize = 33 * 1024 * 1024;
 const EFFORT_MAX: u64 = 200_000;
 
 /// Default for the bytes of a journal that its readers may retain.
-const READER_BYTES: usize = 16 << 20;
+const READER_RETAINED_BYTES: usize = 16 << 20;
 
 /// The size of a data directory, and what the documented formula for it depends on, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
 /// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent_bytes`, and
 /// the row after each chunk.
 pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
-    let limit = to_u64(Knob::ReaderBytes.or(READER_BYTES)) + 2 * sent_bytes;
+    let limit = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + 2 * sent_bytes;
     if excess_bytes <= limit {
         return Ok(());
     }

@@ -14,11 +14,11 @@ use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::sorted_map::SortedMap;
 
 /// Tolerance for the time between appending a batch and writing it, and for clocks with a resolution of one second.
-const SLACK: Duration = Duration::from_secs(6);
+const AGE_TOLERANCE: Duration = Duration::from_secs(6);
 
 /// The retention of the topics over time.
 #[derive(Default)]
-pub(super) struct Retained {
+pub(super) struct RetentionHistory {
     /// Retention of each topic, by the version of the topic.
     retentions: SortedMap<TopicId, SortedMap<u32, Retention>>,
     /// Version of each topic that each node knew at its last check.
@@ -31,7 +31,7 @@ pub(super) struct Retained {
     unchecked_topics: BTreeSet<(u64, TopicId)>,
 }
 
-impl Retained {
+impl RetentionHistory {
     /// Records that a process of `node` started. It knows whatever versions its disk holds.
     pub(super) fn on_start(&mut self, node: u64) {
         self.known_versions.retain(|(owner, _), _| *owner != node);
@@ -67,7 +67,7 @@ impl Retained {
     /// Records the topic versions that `node` knows, after its drops were checked.
     pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
         if self.nodes_with_new_batch.remove(&node) {
-            let known_versions = self.known_versions.range(every_topic(node));
+            let known_versions = self.known_versions.range(all_topic_keys(node));
             self.oldest_versions.extend(known_versions.map(|(key, version)| (*key, *version)));
         }
         for id in self.changed_topics(node) {
@@ -79,12 +79,12 @@ impl Retained {
     }
 
     fn changed_topics(&self, node: u64) -> Vec<TopicId> {
-        self.unchecked_topics.range(every_topic(node)).map(|(_, id)| *id).collect()
+        self.unchecked_topics.range(all_topic_keys(node)).map(|(_, id)| *id).collect()
     }
 
     /// Checks whether the retention of the topic, as `node` knows it, allows a drop that leaves `remaining_bytes` bytes. `age`
     /// is the age of the youngest dropped batch, if known.
-    pub(super) fn allows(
+    pub(super) fn allows_drop(
         &self,
         node: u64,
         id: TopicId,
@@ -94,7 +94,8 @@ impl Retained {
     ) -> bool {
         let oldest_version = self.oldest_versions.get(&(node, id)).copied().unwrap_or(0);
         let allows = |Retention { bytes, seconds }: &Retention| {
-            let is_old = |limit: u32| age.is_none_or(|age| age + SLACK >= Duration::from_secs(limit.into()));
+            let is_old =
+                |limit: u32| age.is_none_or(|age| age + AGE_TOLERANCE >= Duration::from_secs(limit.into()));
             seconds.is_some_and(is_old) || bytes.is_some_and(|limit| remaining_bytes >= limit)
         };
         self.retentions.get(&id).is_some_and(|retentions| {
@@ -103,7 +104,7 @@ impl Retained {
     }
 }
 
-fn every_topic(node: u64) -> RangeInclusive<(u64, TopicId)> {
+fn all_topic_keys(node: u64) -> RangeInclusive<(u64, TopicId)> {
     (node, TopicId::new(0))..=(node, TopicId::new(u64::MAX))
 }
 
@@ -113,33 +114,33 @@ mod tests {
 
     const TOPIC: TopicId = TopicId::new(1);
 
-    fn retentions(versions: &[(u32, Option<u64>)]) -> Retained {
+    fn retentions(versions: &[(u32, Option<u64>)]) -> RetentionHistory {
         let row =
             versions.iter().map(|(version, bytes)| (*version, Retention { bytes: *bytes, seconds: None }));
-        Retained { retentions: [(TOPIC, row.collect())].into(), ..Retained::default() }
+        RetentionHistory { retentions: [(TOPIC, row.collect())].into(), ..RetentionHistory::default() }
     }
 
     #[test]
     fn remaining_records_must_satisfy_the_retention_policy() {
         let retained = retentions(&[(1, Some(500))]);
-        assert!(retained.allows(1, TOPIC, 1, 500, None));
-        assert!(!retained.allows(1, TOPIC, 1, 499, None));
-        assert!(!retentions(&[(1, None)]).allows(1, TOPIC, 1, 500, None));
+        assert!(retained.allows_drop(1, TOPIC, 1, 500, None));
+        assert!(!retained.allows_drop(1, TOPIC, 1, 499, None));
+        assert!(!retentions(&[(1, None)]).allows_drop(1, TOPIC, 1, 500, None));
     }
 
     #[test]
     fn records_deleted_by_age_must_be_old_enough() {
         let limit = Retention { bytes: None, seconds: Some(60) };
         let retentions = SortedMap::from([(TOPIC, SortedMap::from([(1, limit)]))]);
-        let retained = Retained { retentions, ..Retained::default() };
-        let allows = |age| retained.allows(1, TOPIC, 1, 0, Some(Duration::from_secs(age)));
+        let retained = RetentionHistory { retentions, ..RetentionHistory::default() };
+        let allows = |age| retained.allows_drop(1, TOPIC, 1, 0, Some(Duration::from_secs(age)));
         assert!(allows(60) && !allows(50));
     }
 
     #[test]
     fn deletion_is_a_violation_only_if_decided_after_retention_was_extended() {
         let mut retained = retentions(&[(1, Some(300)), (2, None)]);
-        let settle = |retained: &mut Retained, writes: bool, version| {
+        let settle = |retained: &mut RetentionHistory, writes: bool, version| {
             if writes {
                 retained.on_write(1);
             }
@@ -147,15 +148,15 @@ mod tests {
             retained.known_versions.insert((1, TOPIC), version);
         };
         settle(&mut retained, true, 1);
-        assert!(retained.allows(1, TOPIC, 2, 392, None), "heard of in the same step: seed 7970");
-        assert!(!retained.allows(1, TOPIC, 2, 299, None));
+        assert!(retained.allows_drop(1, TOPIC, 2, 392, None), "heard of in the same step: seed 7970");
+        assert!(!retained.allows_drop(1, TOPIC, 2, 299, None));
         settle(&mut retained, false, 2);
         assert!(
-            retained.allows(1, TOPIC, 2, 392, None),
+            retained.allows_drop(1, TOPIC, 2, 392, None),
             "decided in the step before, and written now: seed 10435"
         );
         settle(&mut retained, true, 2);
         settle(&mut retained, true, 2);
-        assert!(!retained.allows(1, TOPIC, 2, 392, None));
+        assert!(!retained.allows_drop(1, TOPIC, 2, 392, None));
     }
 }

@@ -11,7 +11,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::sorted_map::SortedMap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::transactions::{is_answer_of_first_release, is_too_early};
+use super::transactions::{is_answer_of_first_release, is_refused_for_feature_level};
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::history::Operation;
 use crate::cluster::app::{Application, Call, Executed, Ticket};
@@ -25,7 +25,7 @@ pub struct StateMachineSafety {
     /// The commands that each running node has applied.
     applied_ranges: SortedMap<u64, IndexRange>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
-    indexes: SortedMap<u128, LogIndex>,
+    indexes_by_command_hash: SortedMap<u128, LogIndex>,
     /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
     installed_snapshots: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
@@ -89,8 +89,8 @@ impl StateMachineSafety {
     }
 
     /// Records that `node` started. Its state machine begins after its snapshot.
-    pub fn on_start(&mut self, node: u64, snapshot: Option<LogIndex>) {
-        let start = snapshot.unwrap_or_default();
+    pub fn on_start(&mut self, node: u64, snapshot_index: Option<LogIndex>) {
+        let start = snapshot_index.unwrap_or_default();
         self.installed_snapshots.remove(&node);
         self.applied_ranges.insert(node, IndexRange { after: start, last: start });
     }
@@ -109,16 +109,19 @@ impl StateMachineSafety {
             rows.common_prefix_end = common_prefix_end;
         }
         for lost in self.executed.split_off(&common_prefix_end.next()).into_values() {
-            self.indexes.remove(&xxh3_128(&lost.command));
+            self.indexes_by_command_hash.remove(&xxh3_128(&lost.command));
         }
         self.applied_ranges.clear();
         self.lost_range = Some(IndexRange { after: common_prefix_end, last });
     }
 
-    /// Records that the survivor's database ends at `last`, whatever its log has before `log_continues_at`.
-    pub(super) fn adopt_rows(&mut self, last: LogIndex, log_continues_at: LogIndex) {
-        self.adopted_rows =
-            Some(AdoptedRows { common_prefix_end: last, log_continues_at, ahead_of_log: Vec::new() });
+    /// Records that the survivor's database ends at `last_row_index`, whatever its log has before `log_continues_at`.
+    pub(super) fn adopt_rows(&mut self, last_row_index: LogIndex, log_continues_at: LogIndex) {
+        self.adopted_rows = Some(AdoptedRows {
+            common_prefix_end: last_row_index,
+            log_continues_at,
+            ahead_of_log: Vec::new(),
+        });
     }
 
     /// Checks whether the command at an index may have been lost after its client received the answer.
@@ -139,8 +142,8 @@ impl StateMachineSafety {
 
     /// Records that all commands of a step of `node` have been checked.
     pub fn on_drained(&mut self, node: u64) {
-        if let Some(snapshot) = self.installed_snapshots.remove(&node) {
-            self.on_start(node, Some(snapshot));
+        if let Some(snapshot_index) = self.installed_snapshots.remove(&node) {
+            self.on_start(node, Some(snapshot_index));
         }
     }
 
@@ -149,7 +152,7 @@ impl StateMachineSafety {
         let Executed { index, command, .. } = executed;
         let index = *index;
         let violation = |description: String| broken(Rule::StateMachineSafety, description);
-        if self.installed_snapshots.get(&node).is_some_and(|snapshot| *snapshot < index) {
+        if self.installed_snapshots.get(&node).is_some_and(|snapshot_index| *snapshot_index < index) {
             self.on_drained(node);
         }
         let last_applied = &mut self.applied_ranges.entry(node).or_default().last;
@@ -157,8 +160,8 @@ impl StateMachineSafety {
             return violation(format!("node {node} went back to index {index}"));
         }
         let gap = (Bound::Excluded(*last_applied), Bound::Excluded(index));
-        if let Some((skipped, _)) = self.executed.range(gap).next() {
-            return violation(format!("node {node} left out the command at index {skipped}"));
+        if let Some((skipped_index, _)) = self.executed.range(gap).next() {
+            return violation(format!("node {node} left out the command at index {skipped_index}"));
         }
         *last_applied = index;
         let is_new = !self.executed.contains_key(&index);
@@ -170,9 +173,12 @@ impl StateMachineSafety {
         }
         let first_execution = self.executed.entry(index).or_insert_with(|| executed.clone());
         // A survivor does not apply the commands that its adopted rows replace, so it has no answer to them.
-        let is_skipped = self.adopted_rows.as_ref().is_some_and(|rows| index < rows.log_continues_at)
-            && executed.answer.is_empty();
-        if first_execution != executed && !is_skipped && !are_equivalent_rejections(first_execution, executed)
+        let is_replaced_by_adopted_rows =
+            self.adopted_rows.as_ref().is_some_and(|rows| index < rows.log_continues_at)
+                && executed.answer.is_empty();
+        if first_execution != executed
+            && !is_replaced_by_adopted_rows
+            && !are_equivalent_rejections(first_execution, executed)
         {
             return violation(describe_difference(
                 app,
@@ -186,7 +192,7 @@ impl StateMachineSafety {
             // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
             return Ok(());
         }
-        let first_index = *self.indexes.entry(xxh3_128(command)).or_insert(index);
+        let first_index = *self.indexes_by_command_hash.entry(xxh3_128(command)).or_insert(index);
         if first_index != index {
             return violation(format!(
                 "node {node} executed at index {index} what was executed at {first_index}"
@@ -202,7 +208,7 @@ impl StateMachineSafety {
 
     /// Returns the index at which a command was applied, if it was.
     pub fn index_of(&self, command: &[u8]) -> Option<LogIndex> {
-        self.indexes.get(&xxh3_128(command)).copied()
+        self.indexes_by_command_hash.get(&xxh3_128(command)).copied()
     }
 
     /// Checks that `node` has neither applied a command nor started from a snapshot of applied commands.
@@ -220,12 +226,12 @@ impl StateMachineSafety {
 
 /// Returns whether two nodes have rejected the same transaction, one for the feature level and one as unknown.
 fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
-    let are_alike = |earlier: &Executed, later: &Executed| {
-        is_answer_of_first_release(&earlier.answer)
-            && matches!(decode_answer::<Transacted>(&later.answer), Ok(Err(refusal)) if is_too_early(&refusal))
+    let is_old_and_new_rejection = |by_first_release: &Executed, by_later_release: &Executed| {
+        is_answer_of_first_release(&by_first_release.answer)
+            && matches!(decode_answer::<Transacted>(&by_later_release.answer), Ok(Err(refusal)) if is_refused_for_feature_level(&refusal))
     };
     (one.version, &one.command) == (other.version, &other.command)
-        && (are_alike(one, other) || are_alike(other, one))
+        && (is_old_and_new_rejection(one, other) || is_old_and_new_rejection(other, one))
 }
 
 /// Describes what `node` executed differently than a node before it.

@@ -19,11 +19,11 @@ use rivven_cluster::time::Instant;
 use super::{Rule, Verdict, broken};
 
 /// Budget for applied entries, each with the partitions that it examines.
-const APPLIED_MAX: usize = 2048;
+const APPLIED_ENTRIES_MAX: usize = 2048;
 /// Budget for the entries in appends.
-const SENT_MAX: usize = 4096;
+const SENT_ENTRIES_MAX: usize = 4096;
 /// Entries that each follower gets beyond that budget.
-const SENT_OVER_BUDGET: usize = 16;
+const SENT_ENTRIES_OVER_BUDGET: usize = 16;
 /// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
 const NODE_QUERY_PREFIX: &[u8] = b"\0\xf1node query";
 /// Longest time for which a command waits for others to share its append.
@@ -47,9 +47,9 @@ struct Step {
     input_count: usize,
     raft_input_count: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
-    is_exempt: bool,
+    has_changed_role_or_restored: bool,
     /// Bytes of the query results.
-    answers: BudgetUse,
+    answer_bytes: BudgetUse,
     /// Entries that were sent to each follower.
     sent_entries: SortedMap<NodeId, BudgetUse>,
     /// The metadata changes that were applied, each with its index.
@@ -75,7 +75,7 @@ impl BudgetUse {
         self.largest = self.largest.max(item);
     }
 
-    fn counted(self) -> usize {
+    fn sum_without_largest(self) -> usize {
         self.sum - self.largest
     }
 }
@@ -110,7 +110,7 @@ impl Steps {
             Output::Reply { reply: Reply::Answer { answer, .. }, .. }
                 if !answer.starts_with(NODE_QUERY_PREFIX) =>
             {
-                step.answers.add(answer.len());
+                step.answer_bytes.add(answer.len());
             }
             Output::Send {
                 message: Message::Raft(raft::Message { to, body: Body::Append { entries, .. }, .. }),
@@ -124,7 +124,7 @@ impl Steps {
                 message: Message::Transfer(SnapshotMessage::Received { is_done: true, .. }),
                 ..
             } => {
-                step.is_exempt = true;
+                step.has_changed_role_or_restored = true;
             }
             _ => {}
         }
@@ -134,32 +134,36 @@ impl Steps {
     pub fn on_step_end<S: StateMachine>(
         &mut self,
         node: u64,
-        machine: &Node<S>,
+        running_node: &Node<S>,
         local_time: Instant,
     ) -> Verdict {
-        let after =
-            machine.indexes().map(|indexes| LogState { indexes, first_in_memory: machine.first_entry() });
+        let after = running_node
+            .indexes()
+            .map(|indexes| LogState { indexes, first_in_memory: running_node.first_entry() });
         let step =
             self.nodes.insert(node, Step { previous_log: after, ..Step::default() }).unwrap_or_default();
         let violation =
             |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
         let effective_budget = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
-        if self.answer_bytes_max.is_some_and(|limit| step.answers.counted() > effective_budget(limit)) {
-            return violation(format!("returns {} bytes of query results", step.answers.sum));
+        if self
+            .answer_bytes_max
+            .is_some_and(|limit| step.answer_bytes.sum_without_largest() > effective_budget(limit))
+        {
+            return violation(format!("returns {} bytes of query results", step.answer_bytes.sum));
         }
         // A new cluster holds its first commands until it has its feature level.
         let has_ready_commands =
-            machine.commands_waiting() > 0 && machine.metadata().feature_level() == FEATURE_LEVEL;
+            running_node.commands_waiting() > 0 && running_node.metadata().feature_level() == FEATURE_LEVEL;
         if has_ready_commands
-            && machine.halted().is_none()
-            && machine.deadline() > Some(local_time + BATCHING_DELAY)
+            && running_node.halted().is_none()
+            && running_node.deadline() > Some(local_time + BATCHING_DELAY)
         {
             return violation("leaves commands waiting without a deadline".to_owned());
         }
         let Some(before) = step.previous_log else { return Ok(()) };
         let Some(after) = after else { return Ok(()) };
         // A node that changes its role or installs a snapshot also works while it handles the inputs.
-        if step.is_exempt || before.first_in_memory != after.first_in_memory {
+        if step.has_changed_role_or_restored || before.first_in_memory != after.first_in_memory {
             return Ok(());
         }
         let before = before.indexes;
@@ -167,20 +171,23 @@ impl Steps {
         let applied_count = after.applied.value().saturating_sub(before.applied.value());
         let examined_count = match &step.metadata_changes[..] {
             [(at, deltas)] if *at < after.applied && !self.has_executor => {
-                examined_partitions(machine.metadata(), deltas)
+                examined_partitions(running_node.metadata(), deltas)
             }
             _ => 0,
         };
-        if to_usize(applied_count) + examined_count > effective_budget(Knob::AppliedPerStep.or(APPLIED_MAX)) {
+        if to_usize(applied_count) + examined_count
+            > effective_budget(Knob::AppliedPerStep.or(APPLIED_ENTRIES_MAX))
+        {
             return violation(format!(
                 "applies {applied_count} entries, and examines {examined_count} partitions"
             ));
         }
         // Each input and each proposal has a budget of its own.
-        let limit = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_OVER_BUDGET);
+        let limit = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
         let has_one_budget = step.input_count == 1 && step.raft_input_count == 1 && before.last == after.last;
         if has_one_budget
-            && let Some((to, sent)) = step.sent_entries.iter().find(|(_, sent)| sent.counted() > limit)
+            && let Some((to, sent)) =
+                step.sent_entries.iter().find(|(_, sent)| sent.sum_without_largest() > limit)
         {
             return violation(format!("sends {} entries to node {to}", sent.sum));
         }

@@ -33,7 +33,7 @@ struct Disk {
     /// Last state that the disk has reported as durable.
     durable_hash: u128,
     /// Whether the disk was replaced by an older copy since its last start.
-    is_replaced: bool,
+    is_reverted: bool,
     /// Number of damages since its last start.
     damage_count: usize,
 }
@@ -84,7 +84,7 @@ impl Stored {
 
     /// Records that the disk of `node` was replaced by an older copy.
     pub fn on_disk_reverted(&mut self, node: u64) {
-        self.disks.entry(node).or_default().is_replaced = true;
+        self.disks.entry(node).or_default().is_reverted = true;
     }
 
     /// Records one more damage of the disk of `node`.
@@ -100,14 +100,14 @@ impl Stored {
         let hash = disk.newest.hash();
         let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
         let damage_count = core::mem::take(&mut disk.damage_count).max(1);
-        let predecessor_of = |state: &u128| disk.predecessors.get(state).copied();
+        let predecessor_of = |state_hash: &u128| disk.predecessors.get(state_hash).copied();
         // Each damage may cost one batch.
-        let mut recent_states =
+        let mut recent_hashes =
             core::iter::successors(Some(disk.durable_hash), predecessor_of).take(1 + damage_count);
-        let is_recent = recent_states.any(|state| state == hash);
-        let is_replaced = core::mem::take(&mut disk.is_replaced);
+        let is_recent = recent_hashes.any(|state_hash| state_hash == hash);
+        let is_reverted = core::mem::take(&mut disk.is_reverted);
         disk.durable_hash = hash;
-        if is_intact || is_recent || (is_replaced && is_known) {
+        if is_intact || is_recent || (is_reverted && is_known) {
             return Ok(());
         }
         let description = format!(

@@ -24,10 +24,10 @@ pub struct Watched {
 }
 
 /// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
-fn is_same(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
-    let may_omit = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
+fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
+    let may_omit_previous_value = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
     (delivered.at, &delivered.key, &delivered.after) == (expected.at, &expected.key, &expected.after)
-        && (delivered.before == expected.before || (may_omit && delivered.before.is_none()))
+        && (delivered.before == expected.before || (may_omit_previous_value && delivered.before.is_none()))
 }
 
 /// Remembers the changes that clients received of the keys that they watch.
@@ -55,20 +55,20 @@ impl Watches {
         self.rejected_watches.push(RejectedWatch { range, after, until });
     }
 
-    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read_index`.
-    pub fn check_rejections(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
+    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `last_read_index`.
+    pub fn check_rejections(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         // A store that remembers few key prefixes attributes changes to their neighbors, too.
         let is_prefix_limit_lowered = Knob::ChangeGroups.or(usize::MAX) < usize::MAX;
         if is_prefix_limit_lowered {
             return Ok(());
         }
-        let has_missed = |RejectedWatch { range, after, until }: &&RejectedWatch| {
+        let is_rejection_justified = |RejectedWatch { range, after, until }: &&RejectedWatch| {
             let is_missed = |change: &Change<Entry>| {
                 *after < change.at && change.at <= *until && range.contains(&change.key)
             };
-            *until > read_index || changes.iter().any(is_missed)
+            *until > last_read_index || changes.iter().any(is_missed)
         };
-        match self.rejected_watches.iter().find(|watch| !has_missed(watch)) {
+        match self.rejected_watches.iter().find(|watch| !is_rejection_justified(watch)) {
             None => Ok(()),
             Some(RejectedWatch { range, after, .. }) => broken(
                 Rule::Watches,
@@ -80,12 +80,12 @@ impl Watches {
     }
 
     /// Returns the number of changes that clients received.
-    pub fn changes(&self) -> usize {
+    pub fn delivered_count(&self) -> usize {
         self.responses.iter().map(|watched| watched.changes.changes.len()).sum()
     }
 
-    /// Compares all answers with the changes of the log, which was read up to `read_index`.
-    pub fn check(&self, changes: &[Change<Entry>], read_index: LogIndex) -> Verdict {
+    /// Compares all answers with the changes of the log, which was read up to `last_read_index`.
+    pub fn check(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         let mut watch_positions: SortedMap<u64, LogIndex> = SortedMap::new();
         for Watched { watch, range, after, changes: received } in &self.responses {
             let previous_position = watch_positions.insert(*watch, received.until);
@@ -98,15 +98,15 @@ impl Watches {
                 );
                 return broken(Rule::Watches, description);
             }
-            let first_position = changes.partition_point(|change| change.at <= *after);
-            let until = read_index.min(received.until);
-            let expected = changes[first_position..].iter().take_while(|change| change.at <= until);
+            let first_expected_position = changes.partition_point(|change| change.at <= *after);
+            let until = last_read_index.min(received.until);
+            let expected = changes[first_expected_position..].iter().take_while(|change| change.at <= until);
             let expected = expected.filter(|change| range.contains(&change.key));
-            let delivered = || received.changes.iter().filter(|change| change.at <= read_index);
+            let delivered = || received.changes.iter().filter(|change| change.at <= last_read_index);
             let is_as_expected = delivered().count() == expected.clone().count()
                 && delivered()
                     .zip(expected.clone())
-                    .all(|(delivered, expected)| is_same(delivered, expected));
+                    .all(|(delivered, expected)| matches_logged_change(delivered, expected));
             if !is_as_expected {
                 let expected: Vec<&Change<Entry>> = expected.collect();
                 let description = format!(

@@ -27,7 +27,7 @@ use crate::cluster::observe::questions::questions;
 #[derive(Default)]
 pub struct Permissions {
     /// The policy after each committed change.
-    history: SortedMap<LogIndex, PolicyVersion>,
+    policy_history: SortedMap<LogIndex, PolicyVersion>,
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
     requested_changes: Vec<Change>,
     /// Last committed index.
@@ -35,7 +35,7 @@ pub struct Permissions {
     /// Callers of the committed entries that have opened sessions.
     session_owners: SortedMap<LogIndex, Principal>,
     /// Callers of the other committed entries of tenants.
-    callers: SortedMap<LogIndex, Principal>,
+    tenant_callers: SortedMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
     unconfirmed_successes: SortedMap<LogIndex, Vec<PendingRequest>>,
     nodes: SortedMap<u64, Process>,
@@ -47,13 +47,13 @@ pub struct Permissions {
 struct PolicyVersion {
     model: PolicyModel,
     /// Number of the first requested changes that can no longer take effect after this version.
-    settled_count: usize,
+    first_open_change: usize,
 }
 
 #[derive(Default)]
 struct Process {
     /// The sender that the driver has announced for the next requests.
-    sender: Option<Sender>,
+    announced_sender: Option<Sender>,
     commit: LogIndex,
     applied: LogIndex,
     /// The nodes whose removal this node has applied.
@@ -66,7 +66,7 @@ struct Process {
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct ExchangeRequestId {
     caller: Principal,
-    mailbox: u64,
+    exchange_session: u64,
     tag: u64,
 }
 
@@ -78,9 +78,9 @@ struct PendingRequest {
     /// Whether it ends that session. A restricted client cannot end one without an owner.
     ends_session: bool,
     /// The session of an exchange.
-    mailbox: Option<u64>,
+    exchange_session: Option<u64>,
     /// Whether it is checked at an index of the log: it is a proposal, or a query of the state machine.
-    is_ordered: bool,
+    is_checked_at_index: bool,
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
     denial_reason: Option<String>,
@@ -101,23 +101,27 @@ impl Permissions {
 
     /// Continues with the policy in the log of the only survivor.
     pub fn on_recovery(&mut self, durable: &Durable) {
-        let at = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
-        let mut model = self.policy_at(at).model;
+        let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
+        let mut model = self.policy_at(snapshot_index).model;
         for change in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
             model.apply(&change);
         }
         // A backup may be from before an earlier recovery, so the history stays.
         self.committed_index = self.committed_index.next();
-        self.history.insert(
+        self.policy_history.insert(
             self.committed_index,
-            PolicyVersion { model, settled_count: self.requested_changes.len() },
+            PolicyVersion { model, first_open_change: self.requested_changes.len() },
         );
         self.session_owners = Default::default();
         self.unconfirmed_successes = Default::default();
     }
 
     fn policy_at(&self, index: LogIndex) -> PolicyVersion {
-        self.history.range(..=index).next_back().map(|(_, version)| version.clone()).unwrap_or_default()
+        self.policy_history
+            .range(..=index)
+            .next_back()
+            .map(|(_, version)| version.clone())
+            .unwrap_or_default()
     }
 
     /// Returns why a node that knows this commit index has to refuse a request.
@@ -127,23 +131,24 @@ impl Permissions {
         sender: &Sender,
         needs: &[RequiredPermission],
     ) -> Option<String> {
-        let PolicyVersion { mut model, settled_count } = self.policy_at(commit.min(self.committed_index));
-        for change in self.requested_changes[settled_count..].iter() {
+        let PolicyVersion { mut model, first_open_change } = self.policy_at(commit.min(self.committed_index));
+        for change in self.requested_changes[first_open_change..].iter() {
             model.apply_permissively(change);
         }
         model.denial_reason(sender, needs)
     }
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
-    fn may_be_suspended(&self, applied: LogIndex, programs: &Principal) -> bool {
-        let PolicyVersion { mut model, settled_count } = self.policy_at(applied.min(self.committed_index));
+    fn may_be_suspended(&self, applied: LogIndex, programs_client: &Principal) -> bool {
+        let PolicyVersion { mut model, first_open_change } =
+            self.policy_at(applied.min(self.committed_index));
         let required_grants = grants_of_programs();
-        if model.suspends(programs, &required_grants) {
+        if model.denies_any_of(programs_client, &required_grants) {
             return true;
         }
-        for change in &self.requested_changes[settled_count..] {
+        for change in &self.requested_changes[first_open_change..] {
             model.apply(change);
-            if model.suspends(programs, &required_grants) {
+            if model.denies_any_of(programs_client, &required_grants) {
                 return true;
             }
         }
@@ -181,10 +186,10 @@ impl Permissions {
         let Input::Request { id, from, request } = input else { return };
         let process = self.nodes.entry(node).or_default();
         if let Some(sender) = input.announced_sender() {
-            process.sender = Some(sender);
+            process.announced_sender = Some(sender);
             return;
         }
-        let sender = match process.sender {
+        let sender = match process.announced_sender {
             Some(announced) if announced.principal.role() == *from => announced,
             Some(_) | None => Sender::from(*from),
         };
@@ -199,7 +204,11 @@ impl Permissions {
         }
         let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
         // These are checked at their index in the log, or for each request of the exchange.
-        let needs = if pending.is_ordered || pending.mailbox.is_some() { &[][..] } else { &pending.needs };
+        let needs = if pending.is_checked_at_index || pending.exchange_session.is_some() {
+            &[][..]
+        } else {
+            &pending.needs
+        };
         pending.denial_reason = if !is_removed {
             self.denial_reason(commit, &sender, needs)
         } else if is_open_to_removed_nodes(request) {
@@ -207,11 +216,11 @@ impl Permissions {
         } else {
             Some(format!("{} is removed", sender.principal))
         };
-        if let Some(mailbox) = pending.mailbox {
+        if let Some(exchange_session) = pending.exchange_session {
             for ((tag, ..), need) in questions(request).into_iter().zip(&pending.needs) {
                 let denial_reason = self.denial_reason(commit, &sender, core::slice::from_ref(need));
                 let exchange_denials = &mut self.nodes.entry(node).or_default().exchange_denials;
-                let key = ExchangeRequestId { caller: sender.principal, mailbox, tag };
+                let key = ExchangeRequestId { caller: sender.principal, exchange_session, tag };
                 match denial_reason {
                     Some(reason) => exchange_denials.insert(key, reason),
                     None => exchange_denials.remove(&key),
@@ -232,13 +241,13 @@ impl Permissions {
         let commit = process.commit;
         let Some(pending) = process.pending.remove(id) else { return Ok(()) };
         let mut exchange_denial = None;
-        if let Some(mailbox) = pending.mailbox
+        if let Some(exchange_session) = pending.exchange_session
             && let Some(exchanged) = reply.exchanged()
         {
             for (tag, result) in &exchanged.answers {
-                let key = ExchangeRequestId { caller: pending.sender.principal, mailbox, tag: *tag };
+                let key = ExchangeRequestId { caller: pending.sender.principal, exchange_session, tag: *tag };
                 let denial_reason = process.exchange_denials.remove(&key);
-                if exchange_denial.is_none() && is_permitted(result) {
+                if exchange_denial.is_none() && was_permitted(result) {
                     exchange_denial = denial_reason;
                 }
             }
@@ -271,7 +280,7 @@ impl Permissions {
         }
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
-        } else if pending.is_ordered
+        } else if pending.is_checked_at_index
             && let Reply::Answer { applied, .. } = reply
         {
             *applied
@@ -293,14 +302,14 @@ impl Permissions {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
-            let PolicyVersion { mut model, settled_count } = self.policy_at(index);
+            let PolicyVersion { mut model, first_open_change } = self.policy_at(index);
             let position =
-                self.requested_changes[settled_count..].iter().position(|requested| *requested == change);
+                self.requested_changes[first_open_change..].iter().position(|requested| *requested == change);
             model.apply(&change);
             // A later copy of the same request may still follow.
-            self.history.insert(
+            self.policy_history.insert(
                 index,
-                PolicyVersion { model, settled_count: settled_count + position.unwrap_or_default() },
+                PolicyVersion { model, first_open_change: first_open_change + position.unwrap_or_default() },
             );
         }
         match (caller_in(entry), command_in(entry)) {
@@ -309,7 +318,7 @@ impl Permissions {
             (Some(caller), Some((_, command)))
                 if caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME) =>
             {
-                self.callers.insert(index, caller);
+                self.tenant_callers.insert(index, caller);
                 if let Some(reason) = self
                     .policy_at(index)
                     .model
@@ -334,7 +343,7 @@ impl Permissions {
             let model = self.policy_at(index).model;
             for PendingRequest { sender, needs, session, is_proposal, .. } in requests {
                 let owner = session.and_then(|session| self.session_owners.get(&session));
-                let caller = if is_proposal { self.callers.get(&index) } else { None };
+                let caller = if is_proposal { self.tenant_callers.get(&index) } else { None };
                 let ownership_error = match owner.or(caller) {
                     Some(principal) if *principal != sender.principal => {
                         Some(format!("the entry or its session belongs to {principal}"))
@@ -361,11 +370,11 @@ const PRODUCE_TO_TOPIC: RequiredPermission = (Access::Write, Resource::Produce, 
 
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
-        let permission_for = |partition_request: &Question| {
-            if matches!(partition_request, Question::Delete(_)) {
+        let permission_for = |question: &Question| {
+            if matches!(question, Question::Delete(_)) {
                 WRITE_TOPIC
-            } else if matches!(partition_request, Question::Admits(..))
-                || matches!(partition_request.plain(), PartitionRequest::Produce(_))
+            } else if matches!(question, Question::Admits(..))
+                || matches!(question.plain(), PartitionRequest::Produce(_))
             {
                 PRODUCE_TO_TOPIC
             } else {
@@ -374,7 +383,7 @@ impl PendingRequest {
         };
         let mut session = None;
         let is_proposal = matches!(request, Request::Propose(_));
-        let (needs, is_ordered) = if let Request::Propose(proposal) = request {
+        let (needs, is_checked_at_index) = if let Request::Propose(proposal) = request {
             if let Proposal::Once { ticket, .. } = proposal {
                 session = Some(ticket.session);
             }
@@ -386,13 +395,7 @@ impl PendingRequest {
             };
             (needs, true)
         } else if request.is_of_records() {
-            (
-                questions(request)
-                    .iter()
-                    .map(|(.., partition_request)| permission_for(partition_request))
-                    .collect(),
-                false,
-            )
+            (questions(request).iter().map(|(.., question)| permission_for(question)).collect(), false)
         } else if let Request::Query { query } | Request::QueryStale { query } = request {
             let needs = needs_of_query(query);
             let reads_state = !needs.is_empty();
@@ -405,8 +408,8 @@ impl PendingRequest {
             needs,
             session,
             ends_session: matches!(request, Request::Propose(Proposal::Once { ticket, .. }) if ticket.number == Ticket::END),
-            mailbox: request.exchange().map(|exchange| exchange.session),
-            is_ordered,
+            exchange_session: request.exchange().map(|exchange| exchange.session),
+            is_checked_at_index,
             is_proposal,
             denial_reason: None,
             applied: LogIndex::default(),
@@ -422,7 +425,7 @@ fn is_open_to_removed_nodes(request: &Request) -> bool {
 }
 
 /// Returns the results of the questions that a reply answers.
-fn results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> {
+fn partition_results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> {
     if let Reply::Told(result) = reply {
         return Some(vec![result.clone()]);
     }
@@ -431,8 +434,8 @@ fn results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> 
 
 /// Returns whether a request has passed the checks. Tenants write only what is invalid, so that they change no topic.
 fn is_success(reply: &Reply) -> bool {
-    match (results(reply), reply) {
-        (Some(results), _) => results.iter().any(is_permitted),
+    match (partition_results(reply), reply) {
+        (Some(results), _) => results.iter().any(was_permitted),
         (None, Reply::Ordered { answer, .. }) => {
             !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)))
         }
@@ -440,16 +443,16 @@ fn is_success(reply: &Reply) -> bool {
     }
 }
 
-fn is_permitted(result: &Result<Answer, PartitionRequestError>) -> bool {
+fn was_permitted(result: &Result<Answer, PartitionRequestError>) -> bool {
     matches!(result, Ok(_) | Err(PartitionRequestError::Malformed(_)))
 }
 
 fn has_denial(reply: &Reply) -> bool {
-    let Some(results) = results(reply) else { return false };
+    let Some(results) = partition_results(reply) else { return false };
     results.iter().any(|result| matches!(result, Err(PartitionRequestError::Denied(_))))
 }
 
 fn has_records(reply: &Reply) -> bool {
-    let Some(results) = results(reply) else { return false };
+    let Some(results) = partition_results(reply) else { return false };
     results.iter().any(|result| matches!(result, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
 }

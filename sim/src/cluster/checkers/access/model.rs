@@ -54,7 +54,7 @@ impl PolicyModel {
     }
 
     /// Returns whether a client is revoked, or lacks one of these grants.
-    pub(super) fn suspends(&self, client: &Principal, required_grants: &[Grant]) -> bool {
+    pub(super) fn denies_any_of(&self, client: &Principal, required_grants: &[Grant]) -> bool {
         self.revoked.contains(&Revocation::Name(*client))
             || self.grants.get(client).is_some_and(|client_grants| {
                 required_grants.iter().any(|grant| !client_grants.contains(grant))
@@ -131,8 +131,8 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
 /// Returns the permissions that a query of the key-value store needs.
 pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
     /// Length of the prefix that distinguishes a structured query from a plain key.
-    const MARK_BYTES: usize = 16;
-    let decoded = match query.get(MARK_BYTES..) {
+    const QUERY_PREFIX_BYTES: usize = 16;
+    let decoded = match query.get(QUERY_PREFIX_BYTES..) {
         Some(body) if rivven_cluster::kv::looks_like_a_query(query) => Some(codec::decode(body)),
         Some(_) | None => None,
     };

@@ -41,7 +41,7 @@ pub(super) struct Model {
     /// Index after which the branch begins. No earlier branch has reached it.
     base_index: LogIndex,
     /// Last index that was read.
-    read_index: LogIndex,
+    last_read_index: LogIndex,
     /// Cluster time at that index.
     time: Duration,
     /// `None` once an entry is missing.
@@ -68,7 +68,7 @@ impl Model {
         Model {
             program,
             base_index,
-            read_index: base_index,
+            last_read_index: base_index,
             time: Duration::ZERO,
             tokens,
             states: SortedMap::new(),
@@ -84,13 +84,13 @@ impl Model {
     /// Derives the state after an entry, and checks the library's result if that is a command about topics.
     pub(super) fn on_commit(&mut self, entry: Entry, replayed: &Replayed<'_>) -> Verdict {
         let index = entry.at.index;
-        if index <= self.read_index {
+        if index <= self.last_read_index {
             return Ok(());
         }
-        if index != self.read_index.next() {
+        if index != self.last_read_index.next() {
             self.tokens = None;
         }
-        self.read_index = index;
+        self.last_read_index = index;
         if let Some(command) = entry.command() {
             self.time = self.time.max(time_in(command).unwrap_or_default().elapsed());
             if let Some(tokens) = &mut self.tokens
@@ -107,7 +107,7 @@ impl Model {
             Some(_) | None => (State::first(entry, cluster, replayed.ordered), Ok(())),
         };
         state.tokens.clone_from(&self.tokens);
-        state.update(replayed.members, replayed.coordination);
+        state.copy_derived_parts(replayed.members, replayed.coordination);
         self.states.insert(index, state);
         verdict
     }
@@ -146,8 +146,9 @@ impl Model {
         Claim { when, description, holds }: &Claim,
         last_index: LogIndex,
     ) -> Option<Verdict> {
-        let range_since = |from: LogIndex| (from.max(BIRTH.index.next()).min(last_index), last_index);
-        let (from, until) = match *when {
+        let range_since =
+            |first_index: LogIndex| (first_index.max(BIRTH.index.next()).min(last_index), last_index);
+        let (first_index, last_candidate_index) = match *when {
             When::At(index) if index > last_index => {
                 return Some(broken(
                     Rule::Model,
@@ -155,7 +156,7 @@ impl Model {
                 ));
             }
             When::At(index) => (index, index),
-            When::Since(from) => range_since(from),
+            When::Since(first_index) => range_since(first_index),
             // The first entry of a branch is empty, so its state also stands for the one at the base.
             When::InBranchOf(index) if index > self.base_index => range_since(self.base_index.next()),
             When::InBranchOf(_) => range_since(BIRTH.index),
@@ -172,20 +173,22 @@ impl Model {
             }
         };
         let mut refuted_count = 0;
-        for (_, state) in self.states.range(from..=until).rev() {
+        for (_, state) in self.states.range(first_index..=last_candidate_index).rev() {
             match holds(state) {
                 Some(true) => return Some(Ok(())),
                 Some(false) => refuted_count += 1,
                 None => {}
             }
         }
-        let index_count = until.value() - from.value() + 1;
+        let index_count = last_candidate_index.value() - first_index.value() + 1;
         if refuted_count < index_count {
             return None;
         }
         Some(broken(
             Rule::Model,
-            format!("{description}, which no state from index {from} to {until} explains"),
+            format!(
+                "{description}, which no state from index {first_index} to {last_candidate_index} explains"
+            ),
         ))
     }
 }

@@ -87,7 +87,7 @@ impl State {
     }
 
     /// Takes over the parts that other checkers derive from the log.
-    pub(super) fn update(&mut self, members: &Membership, coordination: Option<&Coordination>) {
+    pub(super) fn copy_derived_parts(&mut self, members: &Membership, coordination: Option<&Coordination>) {
         if *self.members != *members {
             self.members = Arc::new(members.clone());
         }
@@ -95,7 +95,7 @@ impl State {
         self.sessions = coordination.map(|part| reuse_if_equal(self.sessions.take(), part.sessions()));
         let transactions = coordination.map(Coordination::transactions);
         self.keys = transactions.map(|part| reuse_if_equal(self.keys.take(), part.keys().iter()));
-        self.has_history = transactions.is_some_and(|part| part.first().is_some());
+        self.has_history = transactions.is_some_and(|part| part.first_transaction().is_some());
     }
 
     /// Returns the entries in a range of keys. This method and the next two return `None` if the keys are unknown.

@@ -12,7 +12,7 @@ const CONTROL_TAG: u8 = 6;
 /// Kind of a control entry about tokens.
 const ENROLL_KIND: u32 = 4;
 /// Maximum number of valid tokens, and of pending admissions.
-const OPEN_MAX: usize = 64;
+const TABLE_CAPACITY: usize = 64;
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) type Key = [u8; 32];
@@ -85,8 +85,8 @@ impl Enrollment {
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;
         let valid_count = self.tokens.values().filter(|token| is_valid(token)).count();
         match change {
-            Change::Create { .. } if valid_count == OPEN_MAX => return false,
-            Change::Admit(..) if self.admissions.len() == OPEN_MAX => return false,
+            Change::Create { .. } if valid_count == TABLE_CAPACITY => return false,
+            Change::Admit(..) if self.admissions.len() == TABLE_CAPACITY => return false,
             Change::Create { key, authority, uses, lifetime } => {
                 let expires = now.saturating_add(lifetime);
                 let token =

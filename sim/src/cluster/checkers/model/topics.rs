@@ -15,7 +15,7 @@ pub(crate) const FACTOR_CHANGES: u16 = 7;
 /// Feature level from which a draining node gets no new replicas.
 pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
 /// Feature level from which a minority of new replicas may be on inactive nodes.
-const INACTIVE_REPLICAS: u16 = 7;
+const INACTIVE_REPLICAS_LEVEL: u16 = 7;
 const NAME_BYTES_MAX: usize = 249;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -30,12 +30,12 @@ pub(crate) struct Topic {
 
 impl Topics {
     pub(crate) fn of(metadata: &Metadata) -> Topics {
-        let topic = |record: &metadata::Topic| Topic {
+        let to_model = |record: &metadata::Topic| Topic {
             spec: record.spec.clone(),
             version: record.version,
             partitions: record.partitions.len(),
         };
-        Topics(metadata.topics().map(|(id, record)| (id, topic(record))).collect())
+        Topics(metadata.topics().map(|(id, record)| (id, to_model(record))).collect())
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = TopicId> {
@@ -67,7 +67,7 @@ impl Topics {
             }
             Command::DeleteTopic { topic } => self.0.remove(topic).map(|_| Outcome::Changed),
             Command::AddPartitions { topic, from, assignments } => {
-                self.0.get_mut(topic).and_then(|topic| topic.extend(*from, assignments, metadata))
+                self.0.get_mut(topic).and_then(|topic| topic.add_partitions(*from, assignments, metadata))
             }
             Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention } => {
                 match self.0.get_mut(topic) {
@@ -170,7 +170,7 @@ impl Topics {
             return (topic.spec == *spec && topic.partitions == partition_count)
                 .then_some(Outcome::Created(id));
         }
-        if !is_valid(spec) || !can_place(spec, assignments, metadata) {
+        if !is_valid_spec(spec) || !can_place(spec, assignments, metadata) {
             return None;
         }
         self.0.insert(id, Topic { spec: spec.clone(), version: 1, partitions: partition_count });
@@ -180,7 +180,7 @@ impl Topics {
 
 impl Topic {
     /// Adds partitions to a topic that has `previous_count` of them. Returns `None` if that must be refused.
-    fn extend(
+    fn add_partitions(
         &mut self,
         previous_count: u32,
         assignments: &[Vec<NodeId>],
@@ -198,7 +198,7 @@ impl Topic {
         if spec == self.spec {
             return Some(Outcome::Same);
         }
-        if !is_valid(&spec) {
+        if !is_valid_spec(&spec) {
             return None;
         }
         self.spec = spec;
@@ -207,7 +207,7 @@ impl Topic {
     }
 }
 
-fn is_valid(spec: &TopicSpec) -> bool {
+fn is_valid_spec(spec: &TopicSpec) -> bool {
     (1..=spec.replicas).contains(&spec.min_in_sync) && is_valid_name(&spec.name)
 }
 
@@ -230,16 +230,19 @@ fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
 fn can_place(spec: &TopicSpec, assignments: &[Vec<NodeId>], metadata: &Metadata) -> bool {
     let is_active =
         |node: &&NodeId| metadata.node(**node).is_some_and(|record| record.state == NodeState::Active);
-    let fits = |nodes: &Vec<NodeId>| {
+    let is_valid_assignment = |nodes: &Vec<NodeId>| {
         let accepting_nodes =
             BTreeSet::from_iter(nodes.iter().filter(|node| accepts_replicas(metadata, **node)));
-        let required_active_count =
-            if metadata.feature_level() >= INACTIVE_REPLICAS { nodes.len() / 2 + 1 } else { nodes.len() };
+        let required_active_count = if metadata.feature_level() >= INACTIVE_REPLICAS_LEVEL {
+            nodes.len() / 2 + 1
+        } else {
+            nodes.len()
+        };
         nodes.len() == usize::from(spec.replicas)
             && accepting_nodes.len() == nodes.len()
             && nodes.iter().filter(is_active).count() >= required_active_count
     };
-    !assignments.is_empty() && assignments.iter().all(fits)
+    !assignments.is_empty() && assignments.iter().all(is_valid_assignment)
 }
 
 /// Checks that a refusal rightly objects to `min_in_sync`.

@@ -59,7 +59,7 @@ impl Records {
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = request_epoch.as_ref().unwrap_or(epoch);
         match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
-            Some((first, _)) if !self.is_unchecked(id) => violation(format!(
+            Some((first, _)) if !self.has_unknown_baseline(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
             )),
             Some(_) | None => Ok(()),
@@ -80,7 +80,12 @@ impl Records {
     }
 
     /// Checks the answers of `node` since its last check.
-    pub(super) fn check_answers(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
+    pub(super) fn check_queued_responses(
+        &mut self,
+        node: u64,
+        replicas: &Replicas,
+        metadata: &Metadata,
+    ) -> Verdict {
         let own_responses: Vec<(u64, ClientResponse)> =
             self.queued_responses.extract_if(.., |(owner, _)| *owner == node).collect();
         for (_, response) in own_responses {
@@ -99,8 +104,8 @@ impl Records {
             }
             self.check_response(node, &response)?;
             if let ClientResponse::Deleted { start, .. } = response {
-                let starts = self.start_bounds.entry(id).or_default();
-                starts.acknowledged = start.max(starts.acknowledged);
+                let start_bounds = self.start_bounds.entry(id).or_default();
+                start_bounds.acknowledged = start.max(start_bounds.acknowledged);
             }
         }
         Ok(())
@@ -121,7 +126,7 @@ impl Records {
             if self.lost_in_recovery.contains(&id) {
                 continue;
             }
-            let Some(record) = metadata.partition(id) else { continue };
+            let Some(partition) = metadata.partition(id) else { continue };
             let Err(violation) = self.check_response(UNKNOWN_NODE, &response) else { continue };
             if self
                 .baseline_epochs
@@ -131,13 +136,14 @@ impl Records {
                 // The answer may be older than an unclean election.
                 continue;
             }
-            let is_on_all_candidates =
+            let is_on_all_electable_replicas =
                 self.end_if_written(id, &response, AFTER_ALL_EPOCHS).is_some_and(|end| {
                     let lacks_records =
                         |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
-                    !record.in_sync.iter().chain(&record.eligible).any(lacks_records)
+                    !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
                 });
-            if !is_on_all_candidates || committing_leader(metadata, running, id, record).is_some() {
+            if !is_on_all_electable_replicas || committing_leader(metadata, running, id, partition).is_some()
+            {
                 first_violation.get_or_insert(violation.to_string());
             }
             self.unconfirmed_responses.push(response);
@@ -152,7 +158,7 @@ impl Records {
         response: &ClientResponse,
         epoch_bound: LeaderEpoch,
     ) -> Option<Offset> {
-        let earlier_batches = self.written_batches.range(
+        let earlier_batches = self.written_records.range(
             (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound),
         );
         let mut earlier_batches = earlier_batches
@@ -191,7 +197,7 @@ impl Records {
 
     pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
         let Some(id) = response.partition() else { return Ok(()) };
-        if self.is_unchecked(id) {
+        if self.has_unknown_baseline(id) {
             return Ok(());
         }
         let may_have_lost = self.may_have_lost(id);
@@ -245,12 +251,12 @@ impl Records {
             ClientResponse::Read { from, batches, .. } => {
                 check_contiguous(id, *from, batches)?;
                 let is_committed = |batch: &&Batch| {
-                    let written = self.written_batches.get(&(id, batch.first, batch.epoch));
+                    let written = self.written_records.get(&(id, batch.first, batch.epoch));
                     let meta = committed.batches.get(&batch.first);
-                    let is_same = meta.is_some_and(|(meta, _)| {
+                    let has_same_meta = meta.is_some_and(|(meta, _)| {
                         (meta.epoch, meta.count, meta.stamp) == (batch.epoch, batch.count, batch.stamp)
                     });
-                    is_same && written == Some(&batch.records)
+                    has_same_meta && written == Some(&batch.records)
                 };
                 match batches.iter().find(|batch| !is_committed(batch)) {
                     None => Ok(()),
@@ -267,7 +273,7 @@ impl Records {
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
         let (first, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let bytes = self.written_batches.get(&(id, *first, meta.epoch))?;
+        let bytes = self.written_records.get(&(id, *first, meta.epoch))?;
         let records = records_in(bytes, meta.count)?;
         let position = usize::try_from(offset.value() - first.value()).ok()?;
         records.get(position).map(|record| record.value.clone())

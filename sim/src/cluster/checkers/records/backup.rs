@@ -48,7 +48,7 @@ impl Records {
             };
             let differing_batch = log.batches().find(|batch| {
                 let is_written =
-                    self.written_batches.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
+                    self.written_records.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
                 let committed =
                     self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
                 !is_written || committed.is_some_and(|(meta, _)| meta.epoch != batch.epoch)

@@ -5,24 +5,24 @@ use rivven_cluster::partition::log::Logs;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Committed, Records, StartBounds, Superseded, batch_metadata};
+use super::{Committed, Records, StartBounds, Superseded, batches_by_offset};
 
 impl Records {
     /// Returns whether a replica is checked. After an unclean election, it must have learned of that, and be in sync again.
     ///
     /// The first check of the winner moves the baseline.
     pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
-        let record = &replica.view().partition;
+        let partition = &replica.view().partition;
         if let Some(epoch) = replica.leads()
-            && record.is_recovering
+            && partition.is_recovering
             && self.baseline_epochs.get(&id).is_none_or(|baseline| *baseline < epoch)
         {
             self.baseline_epochs.insert(id, epoch);
             self.rebase(node, id, replica);
         }
-        let is_in_sync = record.in_sync.iter().any(|member| member.value() == node);
+        let is_in_sync = partition.in_sync.iter().any(|member| member.value() == node);
         let is_checked =
-            self.baseline_epochs.get(&id).is_none_or(|epoch| *epoch <= record.leader_epoch && is_in_sync);
+            self.baseline_epochs.get(&id).is_none_or(|epoch| *epoch <= partition.leader_epoch && is_in_sync);
         if !is_checked {
             self.forget_checks(node, id);
         }
@@ -32,33 +32,33 @@ impl Records {
     /// Discards the committed records that the winner of an unclean election lacks.
     fn rebase(&mut self, node: u64, id: PartitionId, winner: &Replica) {
         let log = winner.log();
-        let batches_in_log = self.log(node, id).map(batch_metadata);
+        let batches_in_log = self.log(node, id).map(batches_by_offset);
         let committed = self.committed.entry(id).or_default();
-        let starts = self.start_bounds.get(&id).copied().unwrap_or_default();
+        let start_bounds = self.start_bounds.get(&id).copied().unwrap_or_default();
         self.superseded.push(Superseded {
             id,
             committed: committed.clone(),
-            leader_start: starts.leader_start,
+            leader_start: start_bounds.leader_start,
         });
-        let mut end = log.start;
+        let mut kept_end = log.start;
         committed.batches.retain(|first, (meta, _)| {
             let batch_end = first.plus(meta.count.into());
             let is_in_log = batches_in_log.as_ref().is_some_and(|batches| batches.get(first) == Some(meta));
-            let is_kept = *first <= end && batch_end <= log.durable && is_in_log;
+            let is_kept = *first <= kept_end && batch_end <= log.durable && is_in_log;
             if is_kept {
-                end = batch_end;
+                kept_end = batch_end;
             }
             is_kept
         });
-        committed.sequences.retain(|_, first| (log.start..end).contains(first));
-        committed.values.retain(|_, offset| (log.start..end).contains(offset));
+        committed.offsets_by_sequence.retain(|_, first| (log.start..kept_end).contains(first));
+        committed.values.retain(|_, offset| (log.start..kept_end).contains(offset));
         committed.last_record_numbers.clear();
-        committed.end = end;
+        committed.end = kept_end;
         // Other replicas may have deleted the records that they share with the winner.
         let leader_start = self
             .deleted_until
             .get(&id)
-            .map_or(log.start, |deleted_before| end.min(*deleted_before).max(log.start));
+            .map_or(log.start, |deleted_before| kept_end.min(*deleted_before).max(log.start));
         self.start_bounds.insert(id, StartBounds { leader_start, ..StartBounds::default() });
         self.backup_baseline.ends.remove(&id);
         for node in Vec::from_iter(self.logs.keys().copied()) {
@@ -80,7 +80,7 @@ impl Records {
         for (id, committed) in &mut self.committed {
             let log = logs.get(*id);
             let is_complete = match log {
-                Some(log) => committed.truncate_to(log),
+                Some(log) => committed.truncate_to_match(log),
                 None => false,
             };
             if !is_complete {
@@ -91,14 +91,14 @@ impl Records {
             }
         }
         // A partition that was added after the backup can be added again. It then starts at the first epoch again.
-        self.written_batches.retain(|(id, _, _), _| logs.get(*id).is_some());
+        self.written_records.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.appended_at.retain(|(id, _, _), _| logs.get(*id).is_some());
         self.logs = SortedMap::from([(node, logs.clone().without_tombstones())]);
         self.sent_watermarks.clear();
         self.undo_unclean_elections(logs);
         self.baseline_epochs.clear();
-        for starts in self.start_bounds.values_mut() {
-            starts.acknowledged = Default::default();
+        for start_bounds in self.start_bounds.values_mut() {
+            start_bounds.acknowledged = Default::default();
         }
         self.checked_until.clear();
         self.checked_states.clear();
@@ -113,9 +113,9 @@ impl Records {
             core::mem::take(&mut self.superseded)
         {
             let Some(log) = logs.get(id) else { continue };
-            let starts = self.start_bounds.entry(id).or_default();
-            starts.leader_start = log.start().min(leader_start).max(starts.leader_start);
-            let is_complete = superseded.truncate_to(log);
+            let start_bounds = self.start_bounds.entry(id).or_default();
+            start_bounds.leader_start = log.start().min(leader_start).max(start_bounds.leader_start);
+            let is_complete = superseded.truncate_to_match(log);
             let committed = self.committed.entry(id).or_default();
             if committed.end < superseded.end {
                 let is_replaced = committed

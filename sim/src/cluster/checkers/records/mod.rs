@@ -26,7 +26,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
 pub use self::restored::Restored;
-use super::retained::Retained;
+use super::retained::RetentionHistory;
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::formats::{origin_of, records_in};
 use crate::cluster::checkers::Exemption;
@@ -63,14 +63,14 @@ pub struct Records {
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
     logs: SortedMap<u64, Logs<()>>,
     /// Records that were written at each offset in each leader epoch.
-    written_batches: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
+    written_records: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time at which each batch was appended, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node.
     sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Time at which each batch without a producer ID first reached a node, by its records.
-    sent_at_by_records: SortedMap<(PartitionId, Bytes), Duration>,
+    unstamped_sent_at: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time of the latest write of each node.
     last_write_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
@@ -90,7 +90,7 @@ pub struct Records {
     /// Batches that each node has dropped from the start of its logs since its last check.
     dropped_batches: SortedMap<(u64, PartitionId), Vec<Entry<()>>>,
     /// Retention of the topics.
-    retained: Retained,
+    retention_history: RetentionHistory,
     /// Leader epoch in which each node was the leader at its last check.
     leader_epochs: SortedMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. An unchanged replica is not checked again.
@@ -235,7 +235,7 @@ struct Committed {
     /// Timestamp of each batch as a consumer sees it: zero if it has none.
     timestamps: SortedMap<Offset, WallSeconds>,
     /// First offset of each batch, by its producer and sequence number.
-    sequences: SortedMap<(ProducerId, u64), Offset>,
+    offsets_by_sequence: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: SortedMap<Bytes, Offset>,
     /// Number of the last record of each producer, whatever outcome that producer has seen.
@@ -263,7 +263,7 @@ impl BatchMeta {
 }
 
 /// Returns the keys of all nodes for a partition.
-fn every_node(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
+fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
     (id, u64::MIN)..=(id, u64::MAX)
 }
 
@@ -309,7 +309,7 @@ impl Records {
         self.move_targets.retain(|(owner, _), _| *owner != node);
         self.dropped_batches.retain(|(owner, _), _| *owner != node);
         self.queued_responses.retain(|(owner, _)| *owner != node);
-        self.retained.on_start(node);
+        self.retention_history.on_start(node);
         self.wall_clocks.remove(&node);
     }
 
@@ -327,9 +327,7 @@ impl Records {
                     Some(stamp) => {
                         self.sent_at.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
                     }
-                    None => {
-                        self.sent_at_by_records.entry((partition, produce.records.clone())).or_insert(now)
-                    }
+                    None => self.unstamped_sent_at.entry((partition, produce.records.clone())).or_insert(now),
                 };
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
@@ -349,9 +347,9 @@ impl Records {
     }
 
     /// Records a reading of the wall clock.
-    pub fn record_wall_clock(&mut self, node: u64, wall: WallSeconds) {
+    pub fn record_wall_clock(&mut self, node: u64, wall_clock: WallSeconds) {
         let latest = self.wall_clocks.entry(node).or_default();
-        *latest = wall.max(*latest);
+        *latest = wall_clock.max(*latest);
     }
 
     /// Records changes of the metadata that are committed, even if no node has applied them yet.
@@ -368,7 +366,7 @@ impl Records {
         self.record_losses(deltas);
         for delta in deltas {
             if let Delta::Topic(topic) = delta {
-                self.retained.on_topic_change(node, *topic);
+                self.retention_history.on_topic_change(node, *topic);
             }
         }
     }
@@ -376,9 +374,9 @@ impl Records {
     /// Checks a batch that `node` writes.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let mut verdict = Ok(());
-        self.retained.on_write(node);
+        self.retention_history.on_write(node);
         for change in batch.logs.iter().filter(|change| change.partition.tombstones_of().is_none()) {
-            verdict = verdict.and_then(|()| self.check_change(node, change));
+            verdict = verdict.and_then(|()| self.check_append(node, change));
             self.record_dropped_batches(node, change);
             self.logs.entry(node).or_default().note(change);
             self.checked_states.remove(&(node, change.partition));
@@ -436,7 +434,7 @@ impl Records {
     }
 
     /// Checks log matching: batches of the same leader epoch at the same offset are equal.
-    fn check_change(&mut self, node: u64, change: &Change) -> Verdict {
+    fn check_append(&mut self, node: u64, change: &Change) -> Verdict {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now {
@@ -457,7 +455,7 @@ impl Records {
             // A batch that had to wait for the previous write is as old as its request, but no older than that write.
             let sent_at = match batch.stamp {
                 Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
-                None => self.sent_at_by_records.get(&(id, batch.records.clone())),
+                None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
             };
             let appended_at = match sent_at {
                 _ if is_from_wrong_clock => None,
@@ -467,13 +465,14 @@ impl Records {
                 }
                 Some(_) | None => Some(now),
             };
-            let recorded = self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
+            let recorded_append_time =
+                self.appended_at.entry((id, batch.first, batch.epoch)).or_insert(appended_at);
             if is_leader && is_from_wrong_clock {
                 // A follower that has later records may write the batch before its leader.
-                *recorded = None;
+                *recorded_append_time = None;
             }
         }
-        let written = self.written_batches.entry((id, batch.first, batch.epoch));
+        let written = self.written_records.entry((id, batch.first, batch.epoch));
         if *written.or_insert_with(|| batch.records.clone()) != batch.records {
             let first = batch.first;
             let epoch = batch.epoch;
@@ -493,7 +492,7 @@ impl Records {
 
     /// Checks the replicas of `node` and its answers since the last check.
     pub fn on_drained(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
-        self.retained.record_changed_topics(node, metadata);
+        self.retention_history.record_changed_topics(node, metadata);
         for (id, replica) in replicas.iter() {
             self.sent_watermarks.remove(&(id, node));
             let view = replica.view();
@@ -514,21 +513,21 @@ impl Records {
             if !needs_check {
                 continue;
             }
-            self.check_leader(node, id, state.leads)?;
+            self.check_new_leader(node, id, state.leads)?;
             if let Some(epoch) = state.leads {
                 self.check_retries(node, id, epoch, replicas)?;
             }
             let topic = metadata.topic(id.topic);
             if let Some(topic) = topic {
-                self.retained.record_retention(id.topic, topic.version, topic.spec.retention);
+                self.retention_history.record_retention(id.topic, topic.version, topic.spec.retention);
             }
             // If the node no longer knows the topic, all versions up to the last one count.
-            let version = topic.map_or(u32::MAX, |topic| topic.version);
-            self.check_drop(node, id, version, replica)?;
-            self.check_log(node, id, state)?;
+            let topic_version = topic.map_or(u32::MAX, |topic| topic.version);
+            self.check_dropped_batches(node, id, topic_version, replica)?;
+            self.check_committed_records(node, id, state)?;
         }
-        self.retained.on_drained(node, metadata);
-        self.check_answers(node, replicas, metadata)
+        self.retention_history.on_drained(node, metadata);
+        self.check_queued_responses(node, replicas, metadata)
     }
 
     /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
@@ -538,8 +537,8 @@ impl Records {
         for (id, state) in replicas {
             let needs_check = self.update_state(node, *id, *state);
             if needs_check {
-                self.check_leader(node, *id, state.leads)?;
-                self.check_log(node, *id, *state)?;
+                self.check_new_leader(node, *id, state.leads)?;
+                self.check_committed_records(node, *id, *state)?;
             }
         }
         let own_responses = self.queued_responses.extract_if(.., |(owner, _)| *owner == node);
@@ -550,7 +549,7 @@ impl Records {
     /// Records the state of a replica. Returns whether it has to be checked.
     fn update_state(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> bool {
         let previous = self.checked_states.insert((node, id), state);
-        if previous == Some(state) || self.is_unchecked(id) {
+        if previous == Some(state) || self.has_unknown_baseline(id) {
             return false;
         }
         let minimum = self.lowest_min_in_sync.entry(id).or_insert(state.min_in_sync);
@@ -561,14 +560,14 @@ impl Records {
     /// Checks that a new leader has all records that were committed in earlier epochs, except those that were
     /// trimmed. Records of its own epoch or later ones are not required: a node may learn that it is the leader after
     /// it was replaced.
-    fn check_leader(&mut self, node: u64, id: PartitionId, leader_epoch: Option<LeaderEpoch>) -> Verdict {
+    fn check_new_leader(&mut self, node: u64, id: PartitionId, leader_epoch: Option<LeaderEpoch>) -> Verdict {
         let Some(epoch) = leader_epoch else { return Ok(()) };
         if self.leader_epochs.get(&(node, id)) == Some(&epoch) {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let (batches_in_log, start) =
-            self.log(node, id).map(|log| (batch_metadata(log), log.start())).unwrap_or_default();
+            self.log(node, id).map(|log| (batches_by_offset(log), log.start())).unwrap_or_default();
         let is_missing = |(first, (meta, commit_epoch)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             let is_untrimmed = first.plus(meta.count.into()) > start;
             *commit_epoch < epoch && is_untrimmed && batches_in_log.get(first) != Some(meta)
@@ -585,14 +584,20 @@ impl Records {
     /// Checks that a leader drops only records that the retention of its topic allows. A node that became or ceased
     /// to be the leader in this step is not checked, since it may have dropped the records as a follower, on the order
     /// of its leader.
-    fn check_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
+    fn check_dropped_batches(
+        &self,
+        node: u64,
+        id: PartitionId,
+        topic_version: u32,
+        replica: &Replica,
+    ) -> Verdict {
         let is_leader = replica.leads().is_some() && self.leader_epochs.contains_key(&(node, id));
         if !is_leader {
             return Ok(());
         }
         let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
-        let deletable = self.deletable_until.get(&id).copied().unwrap_or_default();
-        let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable < batch.end()).collect();
+        let deletable_until = self.deletable_until.get(&id).copied().unwrap_or_default();
+        let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable_until < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
         }
@@ -610,7 +615,7 @@ impl Records {
         }
         let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
         let last_appended_at = dropped.iter().filter_map(appended_at).max();
-        let age = self
+        let youngest_age = self
             .now
             .zip(last_appended_at)
             .map(|(now, last_appended_at)| now.saturating_sub(last_appended_at));
@@ -618,19 +623,19 @@ impl Records {
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
         let remaining_bytes: u64 =
             log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
-        if self.retained.allows(node, id.topic, version, remaining_bytes, age) {
+        if self.retention_history.allows_drop(node, id.topic, topic_version, remaining_bytes, youngest_age) {
             return Ok(());
         }
         let retention = replica.view().retention;
         violation(format!(
             "node {node} has dropped what was to be kept of {id}: {remaining_bytes} bytes are left, and some was written \
-             {age:?} ago, of {retention:?}"
+             {youngest_age:?} ago, of {retention:?}"
         ))
     }
 
     /// Checks the records below the high watermark of `node`. The leader's watermark defines what is committed, and
     /// all other replicas must agree.
-    fn check_log(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> Verdict {
+    fn check_committed_records(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> Verdict {
         let previous_epoch = match state.leads {
             Some(epoch) => self.leader_epochs.insert((node, id), epoch),
             None => self.leader_epochs.remove(&(node, id)),
@@ -640,16 +645,17 @@ impl Records {
         // A former leader may have committed records before it learned that it was replaced.
         let leader_epoch = state.leads.max(previous_epoch);
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
-        let end = state.high_watermark.min(state.durable).min(log.end());
-        let from = self.checked_until.get(&(node, id)).copied().unwrap_or_default();
-        if end <= from {
+        let checkable_end = state.high_watermark.min(state.durable).min(log.end());
+        let unchecked_from = self.checked_until.get(&(node, id)).copied().unwrap_or_default();
+        if checkable_end <= unchecked_from {
             return Ok(());
         }
         // The log of a follower may restart beyond the records that its disk still holds.
-        let from = if leader_epoch.is_some() { from } else { from.max(state.start) };
+        let unchecked_from =
+            if leader_epoch.is_some() { unchecked_from } else { unchecked_from.max(state.start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
-        for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
+        for batch in batches.filter(|batch| batch.end() > unchecked_from && batch.end() <= checkable_end) {
             let meta = BatchMeta::of(batch);
             if let Some((committed_meta, _)) = committed.batches.get(&batch.first) {
                 if *committed_meta == meta {
@@ -664,7 +670,7 @@ impl Records {
                 // The batch was committed earlier and is trimmed on the node that committed it first.
                 continue;
             }
-            let mut sent_watermarks = self.sent_watermarks.range(every_node(id)).map(|(_, sent)| sent);
+            let mut sent_watermarks = self.sent_watermarks.range(all_node_keys(id)).map(|(_, sent)| sent);
             let covering_watermark =
                 sent_watermarks.find(|(epoch, watermark)| batch.epoch <= *epoch && batch.end() <= *watermark);
             let Some(commit_epoch) = leader_epoch.or(covering_watermark.map(|(epoch, _)| *epoch)) else {
@@ -675,7 +681,7 @@ impl Records {
             };
             let copy_count = self
                 .written_until
-                .range(every_node(id))
+                .range(all_node_keys(id))
                 .filter(|(_, written_end)| **written_end >= batch.end())
                 .count();
             let lacks_copies = self.lowest_min_in_sync.get(&id).is_some_and(|minimum| copy_count < *minimum);
@@ -690,13 +696,13 @@ impl Records {
                 if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
             committed.timestamps.insert(batch.first, timestamp);
             if !self.has_equal_values {
-                let records = self.written_batches.get(&(id, batch.first, batch.epoch));
-                let is_ordered =
+                let records = self.written_records.get(&(id, batch.first, batch.epoch));
+                let is_from_fencing_producer =
                     meta.stamp.is_some_and(|stamp| self.fencing_producers.contains(&stamp.producer));
-                committed.add_values(id, batch.first, meta.count, records, is_ordered)?;
+                committed.add_values(id, batch.first, meta.count, records, is_from_fencing_producer)?;
             }
         }
-        self.checked_until.insert((node, id), end);
+        self.checked_until.insert((node, id), checkable_end);
         Ok(())
     }
 
@@ -706,10 +712,10 @@ impl Records {
         if let Some(unconfirmed) = self.unconfirmed_response(metadata, running) {
             return Some(unconfirmed);
         }
-        for (id, record) in metadata.all_partitions() {
+        for (id, partition) in metadata.all_partitions() {
             let end_at = |node: &NodeId| self.log_end(node.value(), id);
-            let Some(leader) = committing_leader(metadata, running, id, record) else { continue };
-            if let Some(node) = record.in_sync.iter().find(|node| end_at(node) != end_at(&leader)) {
+            let Some(leader) = committing_leader(metadata, running, id, partition) else { continue };
+            if let Some(node) = partition.in_sync.iter().find(|node| end_at(node) != end_at(&leader)) {
                 let replica_end = end_at(node);
                 let leader_end = end_at(&leader);
                 return Some(format!(
@@ -717,7 +723,7 @@ impl Records {
                 ));
             }
             let checked_until = self.checked_until.get(&(leader.value(), id)).copied().unwrap_or_default();
-            if checked_until < end_at(&leader) && !self.is_unchecked(id) {
+            if checked_until < end_at(&leader) && !self.has_unknown_baseline(id) {
                 return Some(format!(
                     "of {id} {checked_until} are committed, and {} written",
                     end_at(&leader)
@@ -730,9 +736,9 @@ impl Records {
     /// Returns the sum of the end offsets of the replicas that reassignments are waiting for.
     pub(super) fn reassignment_progress(&self, metadata: &Metadata) -> u64 {
         let mut sum = 0_u64;
-        for (id, record) in metadata.all_partitions() {
-            let Some(reassignment) = &record.reassignment else { continue };
-            for node in reassignment.target.iter().filter(|node| !record.in_sync.contains(node)) {
+        for (id, partition) in metadata.all_partitions() {
+            let Some(reassignment) = &partition.reassignment else { continue };
+            for node in reassignment.target.iter().filter(|node| !partition.in_sync.contains(node)) {
                 sum = sum.wrapping_add(self.log_end(node.value(), id).value());
             }
         }
@@ -741,7 +747,7 @@ impl Records {
 
     /// Returns the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
-        self.written_batches.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+        self.written_records.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
     /// Returns an exemption for each partition whose baseline may have moved, and each replica that has lost its disk.
@@ -757,7 +763,7 @@ impl Records {
     }
 
     /// Checks whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
-    fn is_unchecked(&self, id: PartitionId) -> bool {
+    fn has_unknown_baseline(&self, id: PartitionId) -> bool {
         self.has_old_release && self.unclean_partitions.contains(&id)
     }
 
@@ -790,7 +796,7 @@ impl Records {
         let start = self.deleted_before(id);
         let mut values = Vec::new();
         for batch in log.batches().filter(|batch| start <= batch.first) {
-            let Some(bytes) = self.written_batches.get(&(id, batch.first, batch.epoch)) else { continue };
+            let Some(bytes) = self.written_records.get(&(id, batch.first, batch.epoch)) else { continue };
             let Some(records) = records_in(bytes, batch.count) else { continue };
             let offsets = (batch.first.value()..).map(Offset::new);
             values.extend(offsets.zip(records.into_iter().map(|record| record.value)));
@@ -802,15 +808,15 @@ impl Records {
 impl Committed {
     /// Forgets the first committed batch that is missing in `log`, and all batches after it. Returns `true` if none
     /// is missing.
-    fn truncate_to(&mut self, log: &Log<()>) -> bool {
-        let batches_in_log = batch_metadata(log);
+    fn truncate_to_match(&mut self, log: &Log<()>) -> bool {
+        let batches_in_log = batches_by_offset(log);
         let is_missing = |(first, (meta, _)): &(&Offset, &(BatchMeta, LeaderEpoch))| {
             first.plus(meta.count.into()) > log.start() && batches_in_log.get(first) != Some(meta)
         };
         let Some(end) = self.batches.iter().find(is_missing).map(|(first, _)| *first) else { return true };
         self.batches.split_off(&end);
         self.timestamps.split_off(&end);
-        self.sequences.retain(|_, first| *first < end);
+        self.offsets_by_sequence.retain(|_, first| *first < end);
         self.values.retain(|_, offset| *offset < end);
         self.last_record_numbers.clear();
         self.end = end;
@@ -822,7 +828,7 @@ impl Committed {
         self.end = self.end.max(first.plus(meta.count.into()));
         self.batches.insert(first, (meta, epoch));
         let Some(stamp) = meta.stamp else { return Ok(()) };
-        match self.sequences.insert((stamp.producer, stamp.sequence), first) {
+        match self.offsets_by_sequence.insert((stamp.producer, stamp.sequence), first) {
             None => Ok(()),
             Some(previous_offset) => {
                 violation(format!("{stamp:?} is committed at {previous_offset} and at {first} of {id}"))
@@ -831,14 +837,14 @@ impl Committed {
     }
 
     /// Adds the values of a committed batch. No record may be committed twice, even if another producer sends it
-    /// again. A batch that `is_ordered` must not have a record that was sent before a committed one of its producer.
+    /// again. A batch that `is_from_fencing_producer` must not have a record that was sent before a committed one of its producer.
     fn add_values(
         &mut self,
         id: PartitionId,
         first: Offset,
         count: u32,
         bytes: Option<&Bytes>,
-        is_ordered: bool,
+        is_from_fencing_producer: bool,
     ) -> Verdict {
         let records = bytes.and_then(|bytes| records_in(bytes, count)).unwrap_or_default();
         for (record, position) in records.into_iter().zip(0..) {
@@ -849,7 +855,7 @@ impl Committed {
                     "{value:?} is committed at {previous_offset} and at {offset} of {id}"
                 ));
             }
-            if !is_ordered {
+            if !is_from_fencing_producer {
                 continue;
             }
             let Some((producer, number)) = origin_of(&value) else { continue };
@@ -871,15 +877,15 @@ fn committing_leader(
     metadata: &Metadata,
     running: &BTreeSet<u64>,
     id: PartitionId,
-    record: &Partition,
+    partition: &Partition,
 ) -> Option<NodeId> {
-    let minimum = record.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
+    let min_in_sync = partition.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
     let is_running = |node: &NodeId| running.contains(&node.value());
-    let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_running);
-    if are_enough { record.leader.filter(is_running) } else { None }
+    let are_enough = partition.in_sync.len() >= min_in_sync && partition.in_sync.iter().all(is_running);
+    if are_enough { partition.leader.filter(is_running) } else { None }
 }
 
-fn batch_metadata(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
+fn batches_by_offset(log: &Log<()>) -> SortedMap<Offset, BatchMeta> {
     log.batches().map(|batch| (batch.first, BatchMeta::of(batch))).collect()
 }
 

@@ -10,7 +10,8 @@ use super::{Records, Rule, Verdict, broken};
 impl Records {
     /// Checks that each replica that is in sync or eligible has all committed records and deletions, unless its disk was lost.
     pub fn check_candidates(&self, newest: &Metadata) -> Verdict {
-        let is_checked = |id: &PartitionId| !self.is_unchecked(*id) && !self.lost_in_recovery.contains(id);
+        let is_checked =
+            |id: &PartitionId| !self.has_unknown_baseline(*id) && !self.lost_in_recovery.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
             let Some(record) = newest.partition(*id) else { continue };
             if record.is_recovering {
@@ -59,7 +60,7 @@ impl Records {
             if !has_arrived || !is_current() || record.leader != Some(node_id) {
                 continue;
             }
-            let may_lack_copies = self.is_unchecked(id)
+            let may_lack_copies = self.has_unknown_baseline(id)
                 || self.lost_in_recovery.contains(&id)
                 || self.partitions_with_lost_disk.contains(&id);
             // The winner of an unclean election may lead before the checker has seen that entry.

@@ -23,8 +23,8 @@ impl Records {
         let deleted_before = self.deleted_until.entry(id).or_default();
         *deleted_before = start.max(*deleted_before);
         if self.baseline_epochs.get(&id).is_none_or(|baseline| leader_epoch >= *baseline) {
-            let starts = self.start_bounds.entry(id).or_default();
-            starts.leader_start = start.max(starts.leader_start);
+            let start_bounds = self.start_bounds.entry(id).or_default();
+            start_bounds.leader_start = start.max(start_bounds.leader_start);
         }
     }
 

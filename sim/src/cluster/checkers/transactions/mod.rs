@@ -24,7 +24,7 @@ use crate::cluster::app::formats::is_account;
 pub struct Transactions {
     model: Model,
     /// Indexes of the transactions on accounts, by the unique value that each one writes.
-    execution_indexes: SortedMap<Bytes, Vec<LogIndex>>,
+    account_transaction_indexes: SortedMap<Bytes, Vec<LogIndex>>,
     /// The model's answer to each transaction.
     model_answers: SortedMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
@@ -57,7 +57,7 @@ pub(super) fn is_answer_of_first_release(answer: &[u8]) -> bool {
 }
 
 /// Returns whether a transaction was rejected at a feature level at which release 0.1.0 can still run.
-pub(super) fn is_too_early(refusal: &Refusal) -> bool {
+pub(super) fn is_refused_for_feature_level(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::FeatureLevel { level } if *level < TRANSACTIONS)
 }
 
@@ -75,7 +75,7 @@ impl Transactions {
             && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account(&key)
         {
-            self.execution_indexes.entry(value).or_default().push(applied.at);
+            self.account_transaction_indexes.entry(value).or_default().push(applied.at);
         }
         self.model_answers.insert(applied.at, answer);
     }
@@ -96,7 +96,7 @@ impl Transactions {
     }
 
     /// Returns the first transaction, with which the history of the store begins.
-    pub fn first(&self) -> Option<Applied> {
+    pub fn first_transaction(&self) -> Option<Applied> {
         self.model.first
     }
 
@@ -123,10 +123,10 @@ impl Transactions {
             .count()
     }
 
-    /// Checks all answers. The log was read up to `read_index`, and some state machine has applied it up to `applied`.
-    pub fn check(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
-        self.check_answers(read_index, applied)?;
-        if let Some(indexes) = self.execution_indexes.values().find(|indexes| indexes.len() > 1) {
+    /// Checks all answers. The log was read up to `last_read_index`, and some state machine has applied it up to `applied`.
+    pub fn check(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
+        self.check_answers(last_read_index, applied)?;
+        if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
             return broken(
                 Rule::Transactions,
                 format!("one transaction was executed at the indexes {indexes:?}"),
@@ -135,31 +135,31 @@ impl Transactions {
         Ok(())
     }
 
-    fn check_answers(&self, read_index: LogIndex, applied: LogIndex) -> Verdict {
-        for (at, answer) in self.machine_answers.range(..=read_index) {
+    fn check_answers(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
+        for (at, answer) in self.machine_answers.range(..=last_read_index) {
             let is_reported_malformed = is_answer_of_first_release(answer);
             let answer = decode_answer::<Transacted>(answer).ok();
             let expected = self.model_answers.get(at);
-            let is_right = match (&answer, expected) {
-                (None, Some(Err(refusal))) => is_reported_malformed && is_too_early(refusal),
+            let matches_log = match (&answer, expected) {
+                (None, Some(Err(refusal))) => is_reported_malformed && is_refused_for_feature_level(refusal),
                 (Some(Ok(found)), Some(Ok(expected))) => matches_model(found, expected),
                 (found, expected) => found.as_ref() == expected,
             };
-            if !is_right {
+            if !matches_log {
                 let description = format!(
                     "the transaction at index {at} was answered {answer:?}, the log says {expected:?}"
                 );
                 return broken(Rule::Transactions, description);
             }
         }
-        let mut expected_answers = self.model_answers.range(..=read_index.min(applied));
+        let mut expected_answers = self.model_answers.range(..=last_read_index.min(applied));
         if let Some((at, _)) = expected_answers.find(|(at, _)| !self.machine_answers.contains_key(*at)) {
             return broken(Rule::Transactions, format!("the transaction at index {at} was not executed"));
         }
-        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= read_index) {
+        for transacted in self.client_answers.iter().filter(|transacted| transacted.at <= last_read_index) {
             let expected = self.model_answers.get(&transacted.at);
-            let is_right = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
-            if !is_right {
+            let matches_log = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
+            if !matches_log {
                 let description = format!("a client was answered {transacted:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, description);
             }
@@ -182,18 +182,15 @@ mod tests {
 
     /// Some transactions, from index 3 on. The last one has a condition that does not hold.
     fn some() -> Vec<Transaction> {
-        let read_index = || Operation::Scan(Scan::of(Range::prefix("a")));
+        let scan = || Operation::Scan(Scan::of(Range::prefix("a")));
         vec![
-            Transaction::new()
-                .then(Operation::put("a1", "1"))
-                .then(Operation::hold("a2", "2"))
-                .then(read_index()),
+            Transaction::new().then(Operation::put("a1", "1")).then(Operation::hold("a2", "2")).then(scan()),
             Transaction::new().when("a1", Test::ModifiedAt(index(3))).then(Operation::put("a1", "3")),
             Transaction::new()
                 .when("a1", Test::CreatedAt(index(3)))
                 .then(Operation::delete("a1"))
-                .then(read_index()),
-            Transaction::new().when("a2", Test::Absent).otherwise(read_index()),
+                .then(scan()),
+            Transaction::new().when("a2", Test::Absent).otherwise(scan()),
         ]
     }
 

@@ -42,11 +42,11 @@ impl Model {
     pub(crate) fn execute(&mut self, applied: Applied, command: Command) {
         self.level = applied.level;
         match command {
-            Command::Put { key, value } => self.put_unheld(applied, key, value),
+            Command::Put { key, value } => self.put_without_session(applied, key, value),
             Command::CompareAndSet { key, expected, value }
                 if self.entry(&key).map(|entry| &entry.value) == expected.as_ref() =>
             {
-                self.put_unheld(applied, key, value);
+                self.put_without_session(applied, key, value);
             }
             Command::CompareAndSet { .. } | Command::Get { .. } => {}
         }
@@ -142,11 +142,11 @@ impl Model {
                 }
             }
         }
-        let is_full = |session| {
+        let is_session_full = |session| {
             newly_held_count > 0
                 && self.held_by(session).count() + newly_held_count > Knob::SessionKeys.or(HELD_MAX)
         };
-        if session.is_some_and(is_full) { Err(Refusal::SessionFull) } else { Ok(()) }
+        if session.is_some_and(is_session_full) { Err(Refusal::SessionFull) } else { Ok(()) }
     }
 
     fn apply_operation(&mut self, applied: Applied, operation: Operation) -> Outcome {
@@ -169,7 +169,7 @@ impl Model {
         }
     }
 
-    fn put_unheld(&mut self, applied: Applied, key: Bytes, value: Bytes) {
+    fn put_without_session(&mut self, applied: Applied, key: Bytes, value: Bytes) {
         let is_held = false;
         self.put(applied, key, value, is_held);
     }

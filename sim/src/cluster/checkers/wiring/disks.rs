@@ -151,7 +151,7 @@ impl Checkers {
             self.record_verdict(durability_verdict);
         }
         self.formation.record_state(node, &durable.standing);
-        let verdict = self.logs.on_start(node, durable);
+        let verdict = self.log_matching.on_start(node, durable);
         self.record_verdict(verdict);
         self.monotone.on_start(node);
         self.append_only.on_start(node);

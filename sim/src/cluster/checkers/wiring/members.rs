@@ -58,7 +58,7 @@ impl Checkers {
         if is_checked {
             self.ignored_rules.remove(&Rule::OneCluster);
         }
-        self.clusters.excuse(until);
+        self.clusters.excuse_until(until);
     }
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
@@ -95,7 +95,8 @@ impl Checkers {
             self.latest_leader.term,
         ));
         self.controller = Controller::default();
-        let common_prefix_end = self.committed.common_prefix_end(&self.logs.prefixes_of(&survivor.durable));
+        let common_prefix_end =
+            self.committed.common_prefix_end(&self.log_matching.prefixes_of(&survivor.durable));
         self.applied_commands.on_recovery(common_prefix_end, self.last_index);
         self.metadata.on_recovery(common_prefix_end);
         self.records.on_recovery(node, &durable.logs);
@@ -123,7 +124,7 @@ impl Checkers {
         self.readiness = Default::default();
         self.commit_index = Default::default();
         self.latest_leader = Default::default();
-        self.logs = LogMatching::default();
+        self.log_matching = LogMatching::default();
         self.elections = ElectionSafety::default();
     }
 

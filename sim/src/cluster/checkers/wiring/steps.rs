@@ -55,8 +55,13 @@ impl Checkers {
         self.record_check(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let durable_commit = indexes.commit.min(indexes.persisted);
-        let verdict =
-            self.committed.advance(node, durable_commit, soft_state.term, &self.logs, &self.durable_promises);
+        let verdict = self.committed.advance(
+            node,
+            durable_commit,
+            soft_state.term,
+            &self.log_matching,
+            &self.durable_promises,
+        );
         self.record_verdict(verdict);
         self.access.on_drained(node, indexes.commit, indexes.applied);
         for at in self.committed.take_new_commits() {
@@ -98,7 +103,7 @@ impl Checkers {
         if let Some(content) = content {
             self.advance_model(Entry { at, content });
         }
-        if let Some((ordered, state)) = self.replayed_log.take_ordered() {
+        if let Some((ordered, state)) = self.replayed_log.take_metadata_command() {
             self.records.record_losses(&ordered.deltas);
             let members = self.committed.members();
             self.controller.unsuitable_nodes.extend(members.removed().iter().map(|node| node.value()));

@@ -88,18 +88,18 @@ impl Checkers {
         if let Some(formation_state) = &batch.standing {
             self.formation.record_state(node, formation_state);
         }
-        let verdict = self.logs.on_written(node, batch);
+        let verdict = self.log_matching.on_written(node, batch);
         self.record_check(Rule::LogMatching, verdict);
         self.replayed_log.on_written(&batch.entries);
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
             self.replayed_log.on_snapshot_saved(snapshot);
         }
         if let Some(snapshot) = &batch.snapshot {
-            let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.logs);
+            let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.log_matching);
             self.record_verdict(verdict);
         }
         if let Some(first_entry) = batch.entries.first() {
-            let verdict = self.committed.check_rewrite(node, first_entry.at.index, &self.logs);
+            let verdict = self.committed.check_rewrite(node, first_entry.at.index, &self.log_matching);
             self.record_verdict(verdict);
         }
     }
@@ -172,7 +172,7 @@ impl Checkers {
     fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         let is_leader_append = self.latest_leader.node == node && !batch.entries.is_empty();
         self.count_if(Rule::LeaderAppendOnly, is_leader_append);
-        let verdict = self.append_only.on_write(node, batch, &self.logs);
+        let verdict = self.append_only.on_write(node, batch, &self.log_matching);
         self.record_verdict(verdict);
         self.record_verdict(resources::check_batch(node, batch));
         self.stored.on_write(node, batch);
@@ -190,7 +190,7 @@ impl Checkers {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no rule is about the others")]
     fn on_event(&mut self, node: u64, event: &Event) {
         match event {
-            Event::Gossip(_) => self.gossip.mark_dirty(node),
+            Event::Gossip(_) => self.gossip.mark_unchecked(node),
             Event::Metadata { at, deltas } => {
                 self.metadata.on_change(node, *at);
                 self.records.on_metadata_change(node, deltas);
@@ -249,7 +249,8 @@ impl Checkers {
             let verdict = self.elections.check_leader(node, soft_state.term);
             self.record_check(Rule::ElectionSafety, verdict);
             self.check_election(node);
-            let verdict = leader_completeness::check(node, soft_state.term, &self.logs, &self.committed);
+            let verdict =
+                leader_completeness::check(node, soft_state.term, &self.log_matching, &self.committed);
             self.record_check(Rule::LeaderCompleteness, verdict);
         }
     }
