@@ -15,13 +15,13 @@ use super::{Rule, Verdict, broken};
 
 /// Time for which a client avoids a node that has failed.
 const FAILED_NODE_AVOIDANCE: Duration = Duration::from_secs(5);
-/// Time for which it ignores redirects to that node.
+/// Time after a failure in which a client follows no redirect to that node, and sends it no query just because it is local.
 const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Follows the attempts of a client that has one request at a time.
 #[derive(Default)]
 pub struct Attempts {
-    /// Node in whose process the client runs.
+    /// Node in whose process the client runs; `None` for a remote client.
     local_node: Option<PeerName>,
     last_attempt: Option<Attempt>,
     /// Time at which each attempt of the present request was sent.
@@ -36,11 +36,11 @@ pub struct Attempts {
     failed_at: SortedMap<PeerName, Instant>,
     /// Time at which an attempt on each node last failed or was abandoned.
     suspected_at: SortedMap<PeerName, Instant>,
-    /// Whether the client prefers another node to its own.
+    /// Whether a remote node has served the last attempt, not counting queries that went to the local node only because it is local.
     prefers_remote_node: bool,
     /// Time at which the local node last failed a query that it got only because it is local.
     local_failed_at: Option<Instant>,
-    /// The session of the last command.
+    /// The session that the present request uses or has opened.
     session: Option<LogIndex>,
     /// The lifetime of each session.
     lifetimes: SortedMap<LogIndex, Duration>,
@@ -172,7 +172,7 @@ impl Attempts {
         }
     }
 
-    /// Checks the lease of the client when its request is done.
+    /// Records that the client's request has ended with `result`, and checks the end of its lease.
     pub fn done(
         &mut self,
         now: Instant,

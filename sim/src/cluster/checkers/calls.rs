@@ -85,7 +85,8 @@ impl Checkers {
     /// Records that the Raft leader has halted. A faulty node may have worked until now, for example in space that its
     /// disk had reserved.
     pub(super) fn on_leader_halt(&mut self, node: u64) {
-        if self.service.record_faulty_halt(node, self.now) {
+        let is_first_faulty_halt = self.service.record_faulty_halt(node, self.now);
+        if is_first_faulty_halt {
             self.extend_recovery(Exemption::LateHalt, saturating_u64(self.now.as_millis()));
         }
     }
@@ -114,8 +115,8 @@ impl Checkers {
         self.exempt(Exemption::FounderMissing);
     }
 
-    /// Returns the initial members whose disk was damaged before the cluster had formed, once that is overdue. Their
-    /// refusal advises to empty the data directory.
+    /// Returns the initial members whose disk was damaged before the cluster had formed, once the bootstrap is overdue.
+    /// Their error message advises to empty the data directory.
     pub fn stuck_initial_members(&mut self, shape: &Shape, now_ms: u64) -> Vec<u64> {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
         let has_had_leader = self.latest_leader != Leadership::default();

@@ -20,24 +20,25 @@ use super::{Rule, Verdict, broken};
 /// Tolerance for the rounding of cluster time.
 const ROUNDING_TOLERANCE: Duration = Duration::from_millis(10);
 
-/// Longest interval between two heartbeats within which no follower of any cluster gives up its leader.
+/// If heartbeats are at most this far apart, no follower suspects its leader, whatever its election timeout is.
 const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
 pub const LONG_SESSION: Duration = Duration::from_secs(3000);
-/// Most time with a leader that may be lost while a deadline is pending: five seconds, and those of a leader without a quorum.
+/// Most of a leader's idle time that cluster time may lose while a deadline is pending: five seconds, plus a margin for the time in
+/// which a leader has no quorum.
 const LOST_TIME_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
 const STEP_GAP_MAX: Duration = Duration::from_millis(200);
 
-/// The time of an entry, either in cluster time or in simulated time.
+/// A log index and a time. Each field of this type says whether that is cluster time or simulated time.
 #[derive(Clone, Copy, Default)]
 struct EntryTime {
     index: LogIndex,
     time: Duration,
 }
 
-/// A period in which a leader has run without appending.
+/// A period of simulated time in which a leader has run, and its log has stayed at `last_index`.
 #[derive(Clone, Copy, Default)]
 struct LeaderIdlePeriod {
     term: Term,
@@ -55,18 +56,22 @@ impl LeaderIdlePeriod {
 /// The time in which a follower has had a leader, but no new entry.
 #[derive(Clone, Copy, Default)]
 struct FollowerIdlePeriod {
-    /// Index of the last entry with a time, and when the follower wrote it.
+    /// Index of the follower's last entry, and the simulated time at which it wrote that entry. `None` if the entry has no cluster
+    /// time, or if later entries have arrived.
     since: Option<EntryTime>,
     /// Arrival of the heartbeat that it has not answered yet.
     unanswered_heartbeat_at: Option<Duration>,
     /// Arrival of the last heartbeat that it has answered.
     last_answered_heartbeat_at: Duration,
+    /// Simulated time until which it has certainly had a leader: the arrival of the last heartbeat that the next one has followed
+    /// in time.
     until: Duration,
     /// Index of its last snapshot.
     snapshot_index: LogIndex,
 }
 
-/// The time that a new leader must add to the cluster time of an entry, because it has had a leader since.
+/// The time that a new leader must add to the cluster time of the entry at `after_index`. For so long after that entry, the node
+/// was an idle follower of a live leader.
 struct OwedTime {
     after_index: LogIndex,
     duration: Duration,
@@ -82,7 +87,7 @@ struct EntryLag {
 /// Remembers when the leaders appended their entries.
 #[derive(Default)]
 pub struct ClusterTime {
-    /// Longest interval between two heartbeats within which no follower of this cluster gives up its leader.
+    /// Like [`HEARTBEAT_GAP_MAX`], but for the election timeout of this cluster.
     heartbeat_gap_max: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
     appended_at: SortedMap<(Term, LogIndex), Duration>,
@@ -91,20 +96,21 @@ pub struct ClusterTime {
     /// The entry whose cluster time is furthest behind real time.
     most_lagging: Option<EntryLag>,
     follower_idle_periods: SortedMap<u64, FollowerIdlePeriod>,
-    /// Time that the leader of each term must add to that of the last entry.
+    /// Time that the leader of each term must add to the cluster time of its last entry before the election.
     owed_time: SortedMap<Term, OwedTime>,
-    /// Index and time of the last committed entry that has a time.
+    /// Index and cluster time of the last committed entry that has a cluster time.
     last_timed_entry: EntryTime,
-    /// Simulated time at which that entry was appended.
+    /// Simulated time at which `last_timed_entry` was appended.
     last_timed_entry_appended_at: Duration,
     /// Simulated time at which the `most_lagging` entry was appended.
     most_lagging_appended_at: Duration,
     /// Start of the period of simulated time that the last verdict covers. A clock fault in it excuses a violation.
     pub(super) measured_since: Duration,
-    /// Whether a session that outlasts the run is open.
+    /// Whether a session that outlasts the run is open, so that a deadline is always pending.
     has_long_session: bool,
-    /// The leader's current idle period, and the longest one since the last committed entry with a time.
+    /// The leader's current idle period.
     leader_idle: LeaderIdlePeriod,
+    /// The longest idle period of a leader since `last_timed_entry` was committed.
     longest_leader_idle: LeaderIdlePeriod,
 }
 
@@ -170,7 +176,9 @@ impl ClusterTime {
                 let Some(heartbeat_at) = idle.unanswered_heartbeat_at.take() else { return };
                 let previous_heartbeat_at =
                     core::mem::replace(&mut idle.last_answered_heartbeat_at, heartbeat_at);
-                if heartbeat_at <= previous_heartbeat_at + self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX) {
+                let gap_max = self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX);
+                let has_kept_leader = heartbeat_at <= previous_heartbeat_at + gap_max;
+                if has_kept_leader {
                     idle.until = previous_heartbeat_at;
                 }
             }
@@ -188,7 +196,7 @@ impl ClusterTime {
         }
     }
 
-    /// Forgets the terms after this one. A sole voter leads before its vote is durable, so it may use them again.
+    /// Forgets the terms after `term`. A sole voter leads before its vote is durable, so it may use those terms again.
     pub fn forget_after(&mut self, term: Term) {
         self.appended_at.retain(|(entry_term, _), _| *entry_term <= term);
     }
@@ -205,6 +213,7 @@ impl ClusterTime {
         self.measured_since = self.last_timed_entry_appended_at;
         self.last_timed_entry_appended_at = appended_at.unwrap_or(self.last_timed_entry_appended_at);
 
+        // While a deadline is pending, cluster time advances by about the time in which the leader was idle.
         let leader_idle = core::mem::take(&mut self.longest_leader_idle);
         let was_idle_in_between = (previous_entry.index..at.index).contains(&leader_idle.last_index);
         if self.has_long_session
@@ -222,6 +231,7 @@ impl ClusterTime {
             self.has_long_session = true;
         }
 
+        // The first entry with a cluster time in a term includes the time that its leader owes.
         if let Some(owed) = self.owed_time.remove(&at.term)
             && owed.after_index == previous_entry.index
             && entry_time + ROUNDING_TOLERANCE < previous_entry.time + owed.duration

@@ -21,7 +21,8 @@ use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
 pub struct Committed {
     /// Membership from each index on, beginning with that of the initial members.
     members: SortedMap<LogIndex, Membership>,
-    /// Committed log prefix at each index, with the latest term in which the entry can have been committed.
+    /// Committed log prefix at each index, with the term of the first node that was seen to commit it. The entry was committed
+    /// in that term or an earlier one.
     log: SortedMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
     checked_until: SortedMap<u64, LogIndex>,
@@ -113,7 +114,7 @@ impl Committed {
                 }
                 None => {
                     self.log.insert(index, (prefix, term));
-                    // The birth entry is committed by the pledges of all initial members, before any of them holds it.
+                    // The position `BIRTH` counts as committed once all initial members agree to bootstrap, before any has it on disk.
                     let at = Position { index, term: prefix.term };
                     if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, disks) {
                         let description = format!(
@@ -134,7 +135,8 @@ impl Committed {
 
     /// Checks that a quorum of a membership that may commit the entry has it on disk.
     fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
-        // Other entries may also be committed by the previous membership, until the leader has applied the change.
+        // A membership change needs a quorum of the membership before it. Any other entry may also be committed by the membership
+        // before that one, until the leader has applied the last change.
         let membership_count = if logs.change(at).is_some() { 1 } else { 2 };
         self.members.range(..at.index).rev().take(membership_count).any(|(_, members)| {
             let has_entry = |node: &NodeId| disks.has_held(node.value(), at.index, at.term);
@@ -147,7 +149,9 @@ impl Committed {
         let Some(change) = logs.change(at) else { return };
         if let Ok(members) = self.members().after(change, at.term) {
             self.members.insert(at.index, members);
-            self.demoted_learners.extend(change.demoted().map(|node| (node, false)));
+            let was_suspended = false;
+            self.demoted_learners.extend(change.demoted().map(|node| (node, was_suspended)));
+            // The nodes that the change removes or suspends.
             for node in change.leavers() {
                 self.demoted_learners.entry(node).and_modify(|was_suspended| *was_suspended = true);
             }

@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Time for which an acknowledged part shows that a transfer makes progress.
+/// Time for which an acknowledged snapshot chunk shows that a transfer makes progress.
 const PROGRESS_WINDOW: Duration = Duration::from_millis(50);
 /// Upper bound of the memory that an entry takes besides its command, in bytes.
 const ENTRY_OVERHEAD: u64 = 200;
@@ -22,7 +22,8 @@ const ENTRY_OVERHEAD: u64 = 200;
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
 #[derive(Default)]
 pub struct Compaction {
-    /// Bytes of entries that a node may keep behind a snapshot that is smaller than this; `None` if that is not known.
+    /// Bytes of entries that a node may keep although its snapshot covers them, or the size of the snapshot if that is larger.
+    /// `None` if the setting is not known.
     retained_bytes: Option<u64>,
     /// Length of the command in each committed entry.
     command_lengths: SortedMap<LogIndex, u64>,
@@ -45,7 +46,7 @@ struct NodeLog {
 #[derive(Default)]
 struct Transfer {
     snapshot_index: LogIndex,
-    /// Time at which the follower last acknowledged a part.
+    /// Time at which the follower last acknowledged a chunk; `None` before the first one and after the last.
     acknowledged_at: Option<Duration>,
 }
 
@@ -143,6 +144,7 @@ impl Compaction {
             );
             return broken(Rule::Resources, description);
         }
+        // A follower that receives an earlier snapshot needs the entries after it. The leader must keep them if they fit.
         let are_lengths_known =
             self.command_lengths.last_key_value().is_some_and(|(last, _)| *last >= snapshot_index);
         for (follower, Transfer { snapshot_index: sent_snapshot_index, acknowledged_at }) in &log.transfers {

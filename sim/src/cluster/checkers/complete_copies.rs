@@ -1,6 +1,6 @@
 //! KIP-455 and `min.insync.replicas`: no reassignment command drops a complete copy that is needed.
 //!
-//! An acknowledged record may be on only `min_in_sync` disks. So after each start, replacement or cancellation of a
+//! A replica is *complete* if it is in sync or eligible. An acknowledged record may be on only `min_in_sync` disks. So after each start, replacement or cancellation of a
 //! reassignment, at least `min_in_sync` complete copies must be left, or all of them if there are fewer. Copies on
 //! nodes that are not active do not count.
 //!
@@ -21,12 +21,14 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Number of past states that are kept. No command waits in a log for longer.
+/// Number of metadata commands for which the active nodes are kept. No command waits in a log behind more than so many.
 const HISTORY_MAX: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
 pub struct CompleteCopies {
+    /// The checker's own replica of the cluster state.
     state: ClusterState,
+    /// Index of the last entry in `state`.
     applied_index: LogIndex,
     /// Entries that are on some disk and not applied here yet.
     unapplied_entries: SortedMap<Position, Content>,
@@ -38,14 +40,14 @@ pub struct CompleteCopies {
     active_node_history: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
     has_missed_entry: bool,
-    /// The last metadata command, until it is taken.
+    /// The last metadata command with its result, until [`Self::take_metadata_command`] takes it.
     last_metadata_command: Option<Ordered>,
 }
 
 /// A partition record and its history.
 struct PartitionHistory {
     record: Partition,
-    /// Number of the command that created this version of the record.
+    /// The value of `command_count` when the record last changed.
     since_command: u64,
     /// Lowest `min_in_sync` of its topic since then.
     min_in_sync: usize,
@@ -128,10 +130,11 @@ impl CompleteCopies {
 
     /// Returns the active version of the state machine.
     pub fn version(&self) -> u16 {
+        // A cluster that has recorded no rules runs the first version.
         self.state.rules().map_or(1, |rules| rules.version)
     }
 
-    /// Applies and checks the committed entry at `at`. The entries before it must have been passed already.
+    /// Applies and checks the committed entry at `at`. Call it for each committed entry, in order.
     pub fn on_commit(&mut self, at: Position) -> Verdict {
         if self.has_missed_entry || at.index <= self.applied_index {
             return Ok(());
@@ -144,6 +147,7 @@ impl CompleteCopies {
             }
         };
         self.applied_index = at.index;
+        // Drops the entries of other terms up to this index, which can no longer be committed.
         while self.unapplied_entries.pop_first_if(|first, _| first.index <= at.index).is_some() {}
         match content {
             Content::Change(change) => self.state.apply_change(&change),
@@ -170,6 +174,7 @@ impl CompleteCopies {
             if let Delta::Partition(id) | Delta::MayHaveLost(id) = delta {
                 self.record_partition(id);
             }
+            // After a change of a topic, all its partitions are updated, including those that no longer exist.
             let (Delta::Topic(topic) | Delta::TopicGone(topic)) = delta else { continue };
             let partition_count =
                 self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());

@@ -17,7 +17,7 @@ use super::{Rule, Verdict, broken};
 
 /// Number of recent commands that are compared.
 const RECENT_COMMANDS_MAX: usize = 32;
-/// Maximum number of copies of a command that wait in the log together.
+/// Maximum number of equal commands that wait in the log together.
 const UNAPPLIED_DUPLICATES_MAX: usize = 4;
 
 /// Follows the committed metadata commands.
@@ -33,18 +33,19 @@ pub struct Controller {
     recent_commands: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
     pending_changes: SortedMap<PartitionId, Change>,
-    /// The copies that reassignments are making.
+    /// The new replicas that reassignments are filling.
     transfers_in_progress: SortedMap<PartitionId, Vec<ReplicaTransfer>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected_partitions: BTreeSet<PartitionId>,
-    /// Nodes that were removed, or whose disks were ever short of space. A plan leaves out the copies to them.
+    /// Nodes that were removed, or whose disks were ever short of space. A plan skips changes that add a replica there.
     pub(super) unsuitable_nodes: BTreeSet<u64>,
-    /// Members that are suspended now. A plan leaves out the copies to them, too.
+    /// Members that are suspended now. A plan skips changes that add a replica there, too.
     pub(super) suspended: BTreeSet<NodeId>,
 }
 
-/// A new replica that is being copied from the leader of its partition, if there is one.
+/// The transfer of a partition's records to a new replica.
 struct ReplicaTransfer {
+    /// The leader of the partition; `None` if it has none.
     source: Option<NodeId>,
     target: NodeId,
 }
@@ -87,6 +88,7 @@ impl Controller {
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
     /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
     fn check_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+        // The node that this command has fenced, or has unfenced after a restart, with the node epoch that is now stale.
         let stale_registration = match (&ordered.command, &ordered.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
             (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
@@ -113,7 +115,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Checks that the controller has not appended a command too often while its earlier copies were not applied.
+    /// Checks that the controller has not appended a command too often while its earlier duplicates were not applied.
     fn check_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
         let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
@@ -140,15 +142,17 @@ impl Controller {
         }
     }
 
-    /// Handles a command that may have abandoned copies of a partition. The controller then backs off between the same nodes.
+    /// Handles a command that may have abandoned transfers of a partition. The controller then backs off from all transfers
+    /// between the same two nodes, so the plan may finish without the changes that need one.
     fn on_transfers_ended(&mut self, id: PartitionId, metadata: &Metadata) {
         for ReplicaTransfer { source, target } in self.transfers_in_progress.remove(&id).unwrap_or_default() {
             let was_abandoned =
                 metadata.partition(id).is_some_and(|partition| !partition.replicas.contains(&target));
             if was_abandoned {
                 self.pending_changes.retain(|other_partition, change| {
-                    leader_of(*other_partition, metadata) != source
-                        || added_replicas(change).all(|node| node != target)
+                    let needs_same_transfer = leader_of(*other_partition, metadata) == source
+                        && added_replicas(change).any(|node| node == target);
+                    !needs_same_transfer
                 });
             }
         }
@@ -206,7 +210,8 @@ impl Controller {
     }
 }
 
-/// Checks that the feature level is not raised while a listed node has yet to say which one it supports.
+/// Checks that the feature level is not raised while a node in the member directory has yet to register, and so to say which level
+/// it supports.
 fn check_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
     if !ordered.deltas.contains(&Delta::FeatureLevel) {
         return Ok(());
@@ -257,6 +262,7 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
         let is_fully_replicated =
             record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
         let is_pending = record.replicas == change.from && change.from != change.to;
+        // A change must not turn a placement that spans as many racks as possible into one that does not.
         let keeps_rack_spread =
             || could_span_more_racks(metadata, &change.from) || !could_span_more_racks(metadata, &change.to);
         is_fully_replicated && is_pending && change.to.iter().all(is_available) && keeps_rack_spread()

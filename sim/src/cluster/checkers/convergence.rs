@@ -24,7 +24,7 @@ impl Checkers {
         self.groups.backlog(metadata, running, &self.records)
     }
 
-    /// Returns whether the running nodes that an operator wants to remove have all complete copies of a partition.
+    /// Returns whether some partition has its only complete copies on running nodes that an operator wants to remove.
     fn would_removal_lose_records(&self, running: &BTreeSet<u64>) -> bool {
         let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return false };
         let is_running = |node: NodeId| running.contains(&node.value());
@@ -36,7 +36,7 @@ impl Checkers {
     /// Checks that the cluster has recovered after the faults. `running` are the nodes that are not lost.
     /// - The cluster has formed.
     /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
-    /// - They have applied everything that any node has applied, and none takes its disk for full.
+    /// - They have applied everything that any node has applied, and none considers its disk full.
     /// - No membership change is half done, and no removal is pending unless it would lose records.
     /// - The sessions of the coordination workload have ended.
     /// - Nodes that gossip see each other as live.
@@ -89,7 +89,10 @@ impl Checkers {
         if let Some(id) = self.survivor.leaderless_partition() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        self.unsettled_partitions(shape, running).map_or(Ok(()), Err)
+        match self.unsettled_partitions(shape, running) {
+            Some(problem) => Err(problem),
+            None => Ok(()),
+        }
     }
 
     /// Describes metadata, a placement or records that have not settled yet.
@@ -156,7 +159,7 @@ impl Checkers {
         }
     }
 
-    /// Checks that nodes that have applied the same entries have equal states.
+    /// Checks that nodes that have applied the same entries have equal states. `states` has the applied index and the state of each node.
     pub fn compare_states<S: PartialEq>(&mut self, states: &SortedMap<u64, (LogIndex, S)>) {
         let mut first_by_index = SortedMap::new();
         for (node, (applied, state)) in states {
@@ -170,7 +173,7 @@ impl Checkers {
         }
     }
 
-    /// Adds the joining nodes that cannot reach the cluster: they are not members, or have lost their state, and all
+    /// Returns `lost` together with the joining nodes that cannot reach the cluster: they are not members, or have lost their state, and all
     /// addresses that they know belong to lost nodes.
     pub fn add_stranded_joiners(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();

@@ -33,8 +33,8 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
 use crate::kit::runtime::MILLISECOND;
 
-/// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
-/// disk holds back the entry before it.
+/// Longest time for which a slow disk can delay the entry that ends a session. In a healthy cluster, a session may end late by
+/// this time plus two election timeouts.
 const SLOW_DISK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Something that a client of the coordination workload has learned. Times are in nanoseconds.
@@ -76,8 +76,9 @@ pub enum Observation {
 pub struct Coordination {
     /// Simulated time in nanoseconds.
     now_ns: u64,
-    /// Index up to which the log was read, and the feature level there.
+    /// Index up to which the log was read.
     last_read_index: LogIndex,
+    /// Feature level before the entry at `last_read_index`.
     level: u16,
     /// Highest index that some state machine has applied.
     highest_applied: LogIndex,
@@ -90,10 +91,11 @@ pub struct Coordination {
     transactions: Transactions,
     watches: Watches,
     locks: MutualExclusion,
-    /// Session of each transaction that has one.
+    /// Session of each transaction that has one, by the index of the transaction.
     sessions: SortedMap<LogIndex, LogIndex>,
-    /// The entries that were read.
+    /// The entries that were read, from which the branch of a survivor is replayed.
     log: Vec<CommittedCommand>,
+    /// `None` until a forced recovery.
     lost_branch: Option<LostBranch>,
     /// Index at which this branch began. What the state machines report up to there belongs to no branch.
     base_index: LogIndex,
@@ -147,6 +149,7 @@ impl Coordination {
         if !has_read_up_to_snapshot || restored.is_none() {
             self.is_incomplete = true;
         }
+        // The cluster state is replayed only to learn the feature level before each entry.
         let mut state = restored.map(|(state, _)| state).unwrap_or_default();
         for entry in &durable.entries {
             let Some(command) = entry.command().filter(|command| !command.is_empty()) else { continue };
@@ -194,7 +197,9 @@ impl Coordination {
         for session in self.leases.advance_time(index, entry, self.level, self.now_ns) {
             self.transactions.on_session_end(index, session);
         }
-        self.is_incomplete |= self.leases.evicts_session(entry, self.level);
+        if self.leases.evicts_session(entry, self.level) {
+            self.is_incomplete = true;
+        }
         let Some((ticket, command)) = command_in(entry) else {
             return self.leases.open_or_terminate(index, entry, self.level);
         };
@@ -297,15 +302,18 @@ impl Coordination {
 
     /// Returns the number of observations that each rule checks, or `None` if an entry is missing.
     pub fn checked_counts(&self) -> Option<BTreeMap<Rule, u64>> {
-        let mut counts =
-            self.lost_branch.as_ref().and_then(|branch| branch.checker.checked_counts()).unwrap_or_default();
+        let mut counts = match &self.lost_branch {
+            // An incomplete branch is not checked, so it counts nothing.
+            Some(branch) => branch.checker.checked_counts().unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
         for (rule, count) in &self.observation_counts {
             *counts.entry(*rule).or_default() += count;
         }
         (!self.is_incomplete).then_some(counts)
     }
 
-    /// Checks all rules. Returns nothing if an entry is missing.
+    /// Checks all rules, on each branch that lacks no entry.
     ///
     /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
     pub fn check(
@@ -313,21 +321,22 @@ impl Coordination {
         shape: &Shape,
         try_excuse: &mut dyn FnMut(Duration, Duration) -> bool,
     ) -> Vec<Verdict> {
-        let mut verdicts = self
-            .lost_branch
-            .as_ref()
-            .map(|branch| branch.checker.check(shape, try_excuse))
-            .unwrap_or_default();
+        let mut verdicts = match &self.lost_branch {
+            Some(branch) => branch.checker.check(shape, try_excuse),
+            None => Vec::new(),
+        };
         if self.is_incomplete {
             return verdicts;
         }
         let changes = self.transactions.changes();
+        // In a trial, a quorum must serve while the faults of a minority last. Other runs count from the end of all faults.
         let healed_at_ms = if shape.trial.is_some() { shape.faults_until } else { shape.quorum_until };
         let healthy_since_ns = (healed_at_ms + shape.service_bound()) * MILLISECOND;
         let lifetime_max =
             Duration::from_secs(SESSION_LIFETIME_SECONDS_MAX).max(Duration::from_millis(shape.timeout()));
         let delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
-        // Otherwise the store cannot tell which keys the compacted changes had.
+        // The store can tell which keys its compacted changes had only if its history began at this feature level, and if its limit
+        // of key prefixes is not lowered.
         let knows_compacted_keys =
             self.transactions.first_transaction().is_some_and(|first| first.level >= SYSTEM_KEYS)
                 && !shape.knobs.contains_key(&Knob::ChangeGroups);

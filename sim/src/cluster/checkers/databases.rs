@@ -33,9 +33,10 @@ impl Contents {
     }
 }
 
-/// Remembers the calls of each log entry.
+/// Remembers the calls that the nodes make to their state machines for each log entry.
 #[derive(Default)]
 pub struct Databases {
+    /// For each entry, the longest sequence of calls that any node has made.
     calls: SortedMap<LogIndex, Vec<(Context, Change)>>,
     /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
     nodes_with_state: BTreeSet<u64>,
@@ -91,9 +92,11 @@ impl Databases {
         self.adopted_until = log_continues_at;
     }
 
-    /// Makes the calls that a database claims to have on a new one. Returns its contents, and the number of calls of the last entry.
+    /// Replays the calls that `contents` claims to include on a new database. Returns the contents of the new database, and the
+    /// number of calls that it got for the last entry.
     fn replay(&self, app: &impl Application, contents: &Contents) -> Option<(Contents, usize)> {
         let mut reference = app.machine_on(app.releases(), Device::default()).ok()?;
+        // The version of the state machine's rules, which starts at 1.
         let mut version = 1;
         let mut last_entry_call_count = 0;
         for (context, change) in self.calls.range(..=contents.index).flat_map(|(_, calls)| calls) {

@@ -18,7 +18,7 @@ use crate::cluster::scenario::shape::Shape;
 pub struct Disruption {
     /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
     heartbeats_max: Option<u64>,
-    /// Terms for which each node was granted a pre-vote.
+    /// The candidates that were granted a pre-vote, each with the term for which it counts.
     granted_pre_votes: BTreeSet<(u64, Term)>,
     /// By leader and follower.
     unanswered_heartbeats: SortedMap<(u64, u64), UnansweredHeartbeats>,
@@ -127,6 +127,7 @@ impl Disruption {
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
     pub fn check_leader(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
+        // `Change::Leave`, which leaves joint consensus, is not checked.
         let proposal = self.unchecked_proposal.take_if(|proposal| {
             proposal.leader == node && proposal.term == term && proposal.change != Change::Leave
         });

@@ -1,5 +1,7 @@
 //! Raft Fig. 2, "updated on stable storage before responding": a message is sent only after its promise is durable.
 //!
+//! The *promise* of a message is the term, the vote or the entries that its receiver may rely on.
+//!
 //! The checker keeps a copy of each node's disk. A batch enters the copy when the disk reports it as written. Each
 //! message that a node sends must be covered by the copy. After a restart, the disk must equal the copy, either
 //! without or with the whole batch that was in flight, since batches are atomic.
@@ -22,7 +24,9 @@ pub struct DurablePromise {
 
 #[derive(Default)]
 struct Disk {
+    /// The state after all batches that the disk has reported as written.
     durable: Durable,
+    /// Batch that is being written.
     in_flight: Option<WriteBatch>,
     /// Snapshot that is being saved.
     snapshot_in_flight: Option<Position>,
@@ -44,6 +48,8 @@ impl DurablePromise {
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         disk.in_flight = Some(batch.clone());
+        // A batch may refer to a snapshot that it installs, or up to which it compacts the log. Either must be saved already,
+        // except the empty one at `BIRTH`, with which every cluster begins.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
             if snapshot.at != BIRTH && disk.saved_snapshot != Some(snapshot.at) && !disk.is_recovering {
                 let description =
@@ -74,7 +80,7 @@ impl DurablePromise {
         }
     }
 
-    /// Records that a batch of `node` is durable. Returns the batch.
+    /// Records that a batch of `node` is durable. Returns the batch, or `None` if none with this ID is in flight.
     pub fn on_written(&mut self, node: u64, id: WriteId) -> Option<WriteBatch> {
         let disk = self.disks.entry(node).or_default();
         let batch = disk.in_flight.take_if(|batch| batch.id == id)?;
@@ -133,7 +139,7 @@ impl DurablePromise {
             || self.wiped_disks.get(&node).is_some_and(|wiped| wiped.iter().any(has_entry_on))
     }
 
-    /// Checks that the term is durable which `node` shows as its fencing token.
+    /// Checks that `node` shows a term as its fencing token only once that term is durable.
     pub fn check_token(&self, node: u64, token: Term) -> Verdict {
         if self.disks.get(&node).is_some_and(|disk| has_reached_term(&disk.durable, token)) {
             return Ok(());
@@ -146,9 +152,9 @@ impl DurablePromise {
 
     /// Checks that `node` knows durably that the removal at this index is committed, before it notifies the removed node.
     pub fn check_dismissal(&self, node: u64, removed: NodeId, removal_index: LogIndex) -> Verdict {
-        let durable_commit = self.disks.get(&node).map(|Disk { durable, saved_snapshot: saved, .. }| {
-            let snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved);
-            durable.hard_state.commit.max(snapshot.unwrap_or_default().index)
+        let durable_commit = self.disks.get(&node).map(|Disk { durable, saved_snapshot, .. }| {
+            let newest_snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved_snapshot);
+            durable.hard_state.commit.max(newest_snapshot.unwrap_or_default().index)
         });
         if durable_commit.is_some_and(|commit| commit >= removal_index) {
             return Ok(());

@@ -1,8 +1,8 @@
 //! (Ours) Everything that the simulator excuses or avoids, each with its reason.
 //!
 //! A checker that stops, a fault that is spared and an operator who waits all hide bugs. So none may exist without a variant
-//! here. Its ground is a quotation, which a test looks up. Only the guarantees, the limits and compatibility can end a
-//! promise. A weakness of the product or of the simulator is a known issue, and stays open until it is fixed.
+//! here. Its justification (`ground`) is a quotation from the manual, which a test looks up. Only the pages on guarantees, limits and
+//! compatibility can restrict a promise. A weakness of the product or of the simulator is a known issue, and stays open until it is fixed.
 
 use std::fmt;
 
@@ -16,11 +16,11 @@ use crate::kit::faults::FaultKind;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Justification {
-    /// The promise ends there.
+    /// The manual makes no promise for this case.
     Manual {
         /// The page in `docs`: that of the guarantees, the limits or compatibility.
         page: &'static str,
-        /// What it says.
+        /// The words of that page that exclude the case.
         sentence: &'static str,
     },
     /// The promise holds, and is not checked until the known issue with this title is fixed.
@@ -36,6 +36,7 @@ impl fmt::Display for Justification {
     }
 }
 
+// The known issues that justify several exemptions.
 const OPERATIONS: Justification =
     Justification::Open("Most cluster operations are not simulated amid other faults");
 const WIDER_RULES: Justification =
@@ -80,6 +81,7 @@ macro_rules! exemptions {
     };
 }
 
+// Each line has the name of an exemption, its description and its justification.
 // The names are keys in the JSON of saved sweeps, so they never change.
 exemptions! {
     RevertedDisk "a disk loses synced data unnoticed, and most rules end"
@@ -183,16 +185,19 @@ impl Exemption {
         let needs_preparation = |kind: FaultKind| {
             kind.is_procedure()
                 || matches!(kind, WrongFounder | WrongDatabase | Ailment)
+                // The kinds between these two, in the order in which `FaultKind` declares them.
                 || (Recovery..=FaultKind::Divergence).contains(&kind)
         };
         let wipes_initial_member = has_fault(|kind| matches!(kind, FounderEmptied | FounderDamaged));
         let is_turmoil = scenario.world == WorldKind::Turmoil;
+        // An interval or a time of zero turns its feature off.
         let has_records = shape.beat_interval > 0;
+        let starts_on_earlier_release = shape.upgrade_at > 0;
         // Each exemption, and whether it applies to this run.
         let candidates = [
             (Exemption::SteadyClocks, shape.lease_reads),
             (Exemption::WrongWallClock, has_fault(|kind| kind == WallClock)),
-            (Exemption::OldFeatureLevel, shape.upgrade_at > 0),
+            (Exemption::OldFeatureLevel, starts_on_earlier_release),
             (
                 Exemption::LostNodesStayAway,
                 has_fault(|kind| matches!(kind, Recovery | Restore)) && is_turmoil,

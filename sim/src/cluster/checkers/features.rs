@@ -20,13 +20,16 @@ use crate::cluster::scenario::Scenario;
 /// Start of a run in which no initial member may restart, because it would then not know that its cluster is new.
 const STARTUP_PERIOD: Duration = Duration::from_millis(1500);
 
+/// Lowest feature level at which a node forwards several proposals in one message.
+const BATCHED_FORWARDS_LEVEL: u16 = 2;
+
 /// Remembers the feature levels of the nodes.
 #[derive(Default)]
 pub struct Features {
     nodes: SortedMap<u64, SupportedLevels>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
-    /// Cluster time before which no command may run at a lower level than all initial members support.
+    /// Cluster time before which no command may run at a lower level than all initial members support; zero if that is not checked.
     first_level_checked_until: Duration,
     /// Latest version of the state machine that all initial members support.
     version: u16,
@@ -47,7 +50,7 @@ impl SupportedLevels {
 /// Returns the lowest feature level at which a message may be sent.
 pub fn level_of(message: &Message) -> u16 {
     match message {
-        Message::Forwards { .. } => 2,
+        Message::Forwards { .. } => BATCHED_FORWARDS_LEVEL,
         Message::Formation(_)
         | Message::Raft(_)
         | Message::Forward { .. }
@@ -79,7 +82,8 @@ impl Features {
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
         let first_level_checked_until =
             if is_checked { Duration::from_millis(shape.election_min) } else { Duration::ZERO };
-        let version = *app.machine_of(1).rules().versions().end();
+        let first_release = 1;
+        let version = *app.machine_of(first_release).rules().versions().end();
         Features { first_level_checked_until, version, ..Features::default() }
     }
 
@@ -88,7 +92,7 @@ impl Features {
         !self.first_level_checked_until.is_zero()
     }
 
-    /// Checks that a new cluster runs its first commands at the latest level and version. The arguments hold before the entry.
+    /// Checks that a new cluster runs its first commands at the latest level and version. `level` and `version` are those before the entry.
     pub fn on_commit(&self, content: Option<&Content>, level: u16, version: u16, now: Duration) -> Verdict {
         let is_below_latest = level < FEATURE_LEVEL || version < self.version;
         if !is_below_latest || now >= STARTUP_PERIOD {

@@ -57,7 +57,8 @@ impl Gossip {
 
     /// Checks the members that `node` knows.
     pub fn on_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
-        if !self.unchecked_nodes.remove(&node) {
+        let has_gossiped = self.unchecked_nodes.remove(&node);
+        if !has_gossiped {
             return Ok(());
         }
         for member in swim.members() {
@@ -70,6 +71,7 @@ impl Gossip {
             if id.value() == node && self.wrong_wall_clocks.contains(&node) {
                 continue;
             }
+            // Views are ordered by epoch, and then by state: alive, suspect, dead, left.
             if view < previous_view || (is_revived && epoch == previous_epoch) {
                 let description =
                     format!("node {node} held node {id} as {previous_view:?}, then as {view:?}");

@@ -27,7 +27,7 @@ pub enum Delivery {
         /// Whether it skips the records from before its creation.
         begins_at_end: bool,
     },
-    /// The member has marked records as processed, in time for any rebalance.
+    /// The member has marked records as processed, so it must commit their position before it gives up the partition.
     Finished {
         /// Name of the member.
         member: String,
@@ -65,7 +65,7 @@ pub enum Processed {
 pub struct Groups {
     /// Whether the group skips the records from before its creation; `None` if there is no group.
     begins_at_end: Option<bool>,
-    /// Partitions of each topic that had records when the group first processed one of that topic.
+    /// Numbers of the partitions of each topic that had records when the group processed its first record of that topic.
     initial_partitions: SortedMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
     may_have_lost_commits: bool,
@@ -108,7 +108,8 @@ impl Groups {
             .or_insert_with(|| records.written_partitions(partition.topic));
         let are_repeats_allowed = self.may_have_lost_commits || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
-            let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
+            // Records the offset as processed, in any case.
+            let is_committed = self.processed.entry(partition).or_default().entry(offset).or_insert(false);
             if guarantee != Processed::Once {
                 continue;
             }
@@ -128,7 +129,9 @@ impl Groups {
         let keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
         let member_keys = keys.members();
         let position_keys = keys.positions();
+        // The value of each position key; `None` if the key is deleted or has no position.
         let mut committed_positions = SortedMap::new();
+        // The index at which each partition was last assigned to a member.
         let mut assignment_indexes = SortedMap::new();
         let decode_member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
         for Change { at, key, before, after } in changes {
@@ -147,19 +150,22 @@ impl Groups {
                     .difference(&previous_partitions)
                     .map(|partition_number| (*partition_number, *at)),
             );
-            for partition_number in previous_partitions.difference(&member.partitions) {
+            let revoked_partitions = previous_partitions.difference(&member.partitions);
+            for partition_number in revoked_partitions {
                 let Some(finished_positions) =
                     self.finished_positions.get(&(member.name.clone(), *partition_number))
                 else {
                     continue;
                 };
                 let Some(assigned_at) = assignment_indexes.get(partition_number) else { continue };
+                // The last position that the member has finished between the assignment and this revocation.
                 let Some((_, finished_position)) = finished_positions.range(assigned_at..at).next_back()
                 else {
                     continue;
                 };
-                let Some(Some(committed_position)) =
-                    committed_positions.get(&keys.position(*partition_number))
+                let position_key = keys.position(*partition_number);
+                let Some(committed_position) =
+                    committed_positions.get(&position_key).and_then(Option::as_ref)
                 else {
                     continue;
                 };
@@ -212,6 +218,7 @@ impl Groups {
         }
         let empty = SortedMap::new();
         let processed = self.processed.get(&id).unwrap_or(&empty);
+        // A group that begins at the end may skip the records before its first one, but only in partitions that had records then.
         let is_newer_than_group =
             self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
         let start = if begins_at_end && !is_newer_than_group {

@@ -21,12 +21,12 @@ use rivven_cluster::wire::codec;
 use super::{Rule, Verdict, broken};
 use crate::cluster::app::SessionEnd;
 
-/// Number of the kind of entry that opens a session.
+/// Index of the enum variant that opens a session, in the encoding of a log entry.
 const OPEN_SESSION_KIND: u32 = 2;
 /// First byte of an entry that begins with its caller.
 const CALLER_TAG: u8 = 7;
 
-/// Stands for the time of an end that is no expiry, because the client has asked for it.
+/// Stands for the commit time of an end that the client has asked for. Such an end is no expiry, so its time is not checked.
 const ENDED_BY_CLIENT: u64 = 0;
 
 /// The sessions, as the committed log describes them.
@@ -34,6 +34,7 @@ const ENDED_BY_CLIENT: u64 = 0;
 pub struct Leases {
     /// Latest cluster time in the log.
     cluster_time: Duration,
+    /// By session ID, which is the index of the entry that has opened the session.
     open_sessions: SortedMap<LogIndex, OpenSession>,
     /// Ends of sessions that the state machines have to learn of.
     expected_ends: SortedMap<SessionEnd, EndedSession>,
@@ -48,7 +49,7 @@ pub struct Leases {
 /// What a command of a session does, beside renewing the session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommandEffect {
-    /// Nothing: the session has ended, or the command is a copy or empty.
+    /// Nothing: the session has ended, or the command is a duplicate or empty.
     Nothing,
     /// It is executed.
     Executes,
@@ -57,6 +58,7 @@ pub enum CommandEffect {
 }
 
 struct OpenSession {
+    /// The client that the session belongs to; `None` if the entry that opened it had no caller.
     owner: Option<Principal>,
     /// The restricted client that has sent the first command, while there was no owner.
     claimant: Option<Principal>,
@@ -65,9 +67,9 @@ struct OpenSession {
     lifetime: Duration,
     /// Cluster time at which it expires.
     expires_at: Duration,
-    /// Lowest number of a command that may still be executed.
+    /// Lowest sequence number of a command that may still be executed.
     oldest_number: u64,
-    /// Numbers of the commands that were executed, from the lowest one that may still be repeated.
+    /// Sequence numbers of the commands that were executed, from `oldest_number` on.
     executed_numbers: BTreeSet<u64>,
 }
 
@@ -94,6 +96,7 @@ impl Leases {
         let mut expired: Vec<(Duration, LogIndex)> =
             expired.map(|(session, state)| (state.expires_at, *session)).collect();
         expired.sort_unstable();
+        // From this feature level on, one entry ends only a limited number of sessions. `Knob::or` returns the limit of this run.
         if level >= LEASES {
             expired.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
@@ -115,7 +118,7 @@ impl Leases {
     pub fn evicts_session(&self, entry: &[u8], level: u16) -> bool {
         level < SESSIONS_END
             && self.open_sessions.len() >= Knob::Sessions.or(usize::MAX)
-            && lifetime_in(entry).is_some()
+            && opens_session(entry)
     }
 
     /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
@@ -130,8 +133,8 @@ impl Leases {
         }
         let Some(lifetime) = lifetime_in(entry) else { return };
         let (caller, _) = split_caller(entry);
-        let owner = caller.map(|(principal, _)| principal);
-        let is_restricted = caller.is_some_and(|(_, is_restricted)| is_restricted);
+        let owner = caller.map(|caller| caller.principal);
+        let is_restricted = caller.is_some_and(|caller| caller.is_restricted);
         let capacity = Knob::Sessions.or(LEASES_MAX);
         let live_sessions = self.open_sessions.values().filter(|state| !state.is_terminated);
         let mut used_slots = live_sessions.clone().count();
@@ -157,14 +160,15 @@ impl Leases {
         }
     }
 
-    /// Returns whether the caller of an entry may use its session, which it may claim. A refused entry can still renew it.
+    /// Returns whether the caller of an entry may use the session in the ticket. The first caller of a session without an owner
+    /// becomes its owner, or its claimant if that caller is restricted. A refused entry can still renew the session.
     pub fn admit_caller(&mut self, entry: &[u8], ticket: &Ticket, command: &[u8], level: u16) -> bool {
         let Some(state) = self.open_sessions.get_mut(&ticket.session) else { return false };
         if state.expires_at <= self.cluster_time || state.is_terminated {
             return false;
         }
         let (caller, _) = split_caller(entry);
-        let Some((caller, is_restricted)) = caller else { return true };
+        let Some(EntryCaller { principal: caller, is_restricted }) = caller else { return true };
         match state.owner {
             Some(owner) => {
                 let are_both_unnamed = owner.name().is_none() && caller.name().is_none();
@@ -180,6 +184,7 @@ impl Leases {
             }
             None if state.claimant.is_some() => return state.claimant == Some(caller),
             None => {
+                // The claimant cannot repeat the commands that were executed before its claim.
                 state.claimant = Some(caller);
                 state.oldest_number =
                     state.executed_numbers.last().map_or(state.oldest_number, |last| last + 1);
@@ -188,7 +193,7 @@ impl Leases {
         true
     }
 
-    /// Renews the session of the command at an index, or ends it.
+    /// Applies the command at an index to its session: renews the session, detects a duplicate, or ends the session.
     pub fn apply_command(
         &mut self,
         index: LogIndex,
@@ -212,6 +217,7 @@ impl Leases {
             if is_new {
                 state.executed_numbers.insert(ticket.number);
             }
+            // A session keeps a limited number of answers. A command whose answer is dropped cannot be repeated.
             if state.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
                 state.oldest_number =
                     state.executed_numbers.pop_first().map_or(state.oldest_number, |oldest| oldest + 1);
@@ -253,6 +259,8 @@ impl Leases {
     }
 
     /// Checks that no session has expired before the time that its client was promised.
+    ///
+    /// `try_excuse` tells whether a lease with this lifetime may have ended early at this time, because of a wrong clock.
     pub fn check_no_early_expiry(&self, try_excuse: &mut dyn FnMut(Duration, Duration) -> bool) -> Verdict {
         for (SessionEnd { session, index }, ended) in &self.expected_ends {
             if ended.committed_at_ns == ENDED_BY_CLIENT {
@@ -324,7 +332,7 @@ impl Leases {
     }
 
     /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `healthy_since_ns` is
-    /// the simulated time of that, in nanoseconds.
+    /// the simulated time from which the cluster counts as healthy.
     pub fn check_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
         let is_late =
             |ended: &EndedSession| ended.committed_at_ns >= healthy_since_ns && ended.delay > delay_max;
@@ -338,18 +346,32 @@ impl Leases {
     }
 }
 
-/// Splits an entry into its caller, with whether that is restricted, and the rest.
-fn split_caller(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
+/// The caller that an entry names.
+#[derive(Clone, Copy)]
+struct EntryCaller {
+    principal: Principal,
+    is_restricted: bool,
+}
+
+/// Splits an entry into its caller, if it names one, and the rest.
+fn split_caller(entry: &[u8]) -> (Option<EntryCaller>, &[u8]) {
     match entry.strip_prefix(&[CALLER_TAG]).and_then(|rest| codec::decode_prefix(rest).ok()) {
-        Some((caller, length)) => (Some(caller), &entry[1 + length..]),
+        Some(((principal, is_restricted), caller_bytes)) => (
+            Some(EntryCaller { principal, is_restricted }),
+            &entry[size_of_val(&CALLER_TAG) + caller_bytes..],
+        ),
         None => (None, entry),
     }
 }
 
-/// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
+fn opens_session(entry: &[u8]) -> bool {
+    lifetime_in(entry).is_some()
+}
+
+/// Returns the lifetime of the session that an entry opens, or `None` for any other entry.
 pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
     let (_, body) = split_caller(entry);
-    let (kind, _, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
+    let (kind, _cluster_time, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
     (kind == OPEN_SESSION_KIND).then_some(Duration::from_millis(lifetime_ms))
 }
 

@@ -21,7 +21,7 @@ const HEARTBEATS_WITHOUT_FETCH_MAX: u64 = 25;
 #[derive(Default)]
 pub struct Links {
     nodes: SortedMap<u64, NodeLinks>,
-    /// Whether a survivor looks for lost nodes, to which it names only its lineage.
+    /// Whether a forced recovery has lost nodes. The survivor sends those only its lineage, so any message then counts as a hello.
     pub(super) has_lost_nodes: bool,
 }
 
@@ -30,10 +30,11 @@ struct NodeLinks {
     links: SortedMap<PeerName, Link>,
     /// Addresses that were sent no hello yet, with the number of writes since their links came up.
     awaiting_hello: SortedMap<PeerName, u64>,
-    /// Requests of this step that no change of a link has followed.
+    /// Requests of this step that have arrived after the last change of a link.
     requests_since_link_change: BTreeSet<RequestId>,
     /// All requests of this step.
     step_requests: BTreeSet<RequestId>,
+    /// Whether the node knows no Raft leader.
     is_leaderless: bool,
     /// Whether the last step has applied an entry. The node's watchers then get an answer, even an empty one.
     has_just_applied: bool,
@@ -51,7 +52,7 @@ struct Link {
 }
 
 impl NodeLinks {
-    /// Returns whether a request for changes has waited since an earlier step, and nothing was applied meanwhile.
+    /// Returns whether a long poll for metadata changes has waited since an earlier step, and nothing was applied meanwhile.
     fn is_idle_poll(&self, id: RequestId, applied: LogIndex) -> bool {
         applied == self.applied && !self.has_just_applied && !self.step_requests.contains(&id)
     }

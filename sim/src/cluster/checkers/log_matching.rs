@@ -16,7 +16,9 @@ use super::{Rule, Verdict, broken};
 /// Remembers the hash of each log prefix.
 #[derive(Default)]
 pub struct LogMatching {
+    /// The durable log of each node.
     logs: SortedMap<u64, HashedLog>,
+    /// The log prefix that ends at each position.
     prefixes: SortedMap<Position, FirstWrite>,
     /// Membership changes that any node has written.
     changes: SortedMap<Position, Change>,
@@ -121,7 +123,7 @@ impl HashedLog {
         self.prefixes = vec![Prefix { term, hash }];
     }
 
-    /// Adds an entry and removes the entries from its index on. Returns `None` if the entry leaves a gap.
+    /// Adds an entry and removes the entries from its index on. Returns the hash of the new prefix, or `None` if the entry leaves a gap.
     fn append(&mut self, entry: &Entry) -> Option<u64> {
         let position = self.position(entry.at.index)?;
         let previous_prefix = self.prefixes.get(position.checked_sub(1)?)?;
@@ -134,6 +136,7 @@ impl HashedLog {
         Some(hash)
     }
 
+    /// Returns the position of a log index in `prefixes`, or `None` if it is before the snapshot.
     fn position(&self, index: LogIndex) -> Option<usize> {
         usize::try_from(index.value().checked_sub(self.start)?).ok()
     }

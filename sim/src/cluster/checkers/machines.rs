@@ -1,7 +1,7 @@
 //! (Ours) A slow or failing state machine costs its cluster as little as possible.
 //!
-//! A leader whose state machine is behind appends no further command, and no leader appends timers before it has applied
-//! the previous burst of them, or more than twice as many. Commands do not keep a timer out of the log.
+//! A leader whose state machine lags appends no further command. A leader appends a burst of timers only after it has applied the
+//! previous burst, and with at most twice as many timers. Commands do not keep a due timer out of the log.
 //! A node that cannot restore a snapshot does not take the next one at once.
 
 use core::time::Duration;
@@ -29,7 +29,7 @@ const OVERTAKING_INTERVAL: Duration = Duration::from_secs(1);
 /// Remembers the last step of each node.
 #[derive(Default)]
 pub struct Machines {
-    /// The longest election timeout; `None` if it is not known.
+    /// Apply lag from which a leader appends no command: the longest election timeout. `None` if that is not known.
     apply_lag_max: Option<Duration>,
     nodes: SortedMap<u64, Process>,
 }
@@ -47,14 +47,16 @@ struct Process {
     /// The last command that the node has written in this step, with its cluster time.
     written_command: Option<WrittenCommand>,
     overdue_timer: Option<OverdueTimer>,
+    /// Whether an injected fault has kept the node from restoring a snapshot in this step.
     has_failed_to_restore: bool,
-    /// Time of the failure before this step, by the node's clock.
+    /// Time of the last such failure before this step, by the node's clock.
     restore_failed_at: Option<Instant>,
 }
 
 /// Timer entries with the same term and time.
 #[derive(Clone, Copy)]
 struct TimerBurst {
+    /// Position of the last entry.
     last: Position,
     time: Option<ClusterTime>,
     entry_count: u64,
@@ -63,9 +65,11 @@ struct TimerBurst {
 /// A timer that is due, and the commands that its leader has appended instead.
 #[derive(Clone, Copy)]
 struct OverdueTimer {
+    /// Cluster time at which the timer was due.
     deadline: Duration,
     /// Number of commands that have overtaken the timer.
     overtaking_count: u64,
+    /// The last command that `overtaking_count` includes.
     last: WrittenCommand,
 }
 
@@ -131,6 +135,7 @@ impl Machines {
         process.check_timer_burst(node, running_node)?;
         process.check_overdue(node, running_node)?;
         let Some(index) = process.appended_index.take() else { return Ok(()) };
+        // The lag is checked only while the state machine has a task outstanding.
         if running_node.pending_task().is_none() {
             return Ok(());
         }
@@ -167,6 +172,7 @@ impl Process {
         let fires_timers = running_node.standing().is_some_and(|soft_state| soft_state.role == Role::Leader)
             && running_node.metadata().feature_level() >= TIMERS;
         let deadline = if fires_timers { running_node.state_machine().reported_deadline() } else { None };
+        // The count starts again when the timer has fired or moved, or the node no longer leads.
         if self.overdue_timer.is_some_and(|overdue| Some(overdue.deadline) != deadline) {
             self.overdue_timer = None;
         }

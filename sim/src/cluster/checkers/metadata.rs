@@ -17,7 +17,7 @@ use super::{Rule, Verdict, broken};
 pub struct MetadataRules {
     /// The metadata after the command at each index.
     first_states: SortedMap<LogIndex, FirstState>,
-    /// Leader in each leader epoch.
+    /// Leader in each leader epoch; `None` for an epoch without a leader.
     leaders: SortedMap<(PartitionId, LeaderEpoch), Option<NodeId>>,
     /// Last epochs of each partition that each node had.
     epochs: SortedMap<(u64, PartitionId), (PartitionEpoch, LeaderEpoch)>,
@@ -66,7 +66,8 @@ impl MetadataRules {
         let Some(at) = self.unchecked_changes.remove(&node) else { return (Ok(()), false) };
         let hash = xxh3_64(&codec::encode(metadata));
         self.hashes.insert(node, hash);
-        if core::mem::take(&mut self.is_recovering) {
+        if self.is_recovering {
+            self.is_recovering = false;
             // Partitions that the node does not know are gone. A topic that grows again assigns the same partition
             // numbers again.
             self.leaders.retain(|(id, _), _| metadata.partition(*id).is_some());
@@ -119,7 +120,8 @@ impl MetadataRules {
         self.newest.as_ref().map(|(_, metadata)| metadata)
     }
 
-    /// Checks whether a plan is active, or needed, while a node or the leader of a move is lost.
+    /// Checks whether the run waits for a placement plan that cannot proceed: a plan is active or needed, while some node is not
+    /// active or a partition that is being reassigned has no leader.
     pub(crate) fn awaits_plan(&self, removed: &BTreeSet<u64>) -> bool {
         let Some(metadata) = self.newest() else { return false };
         if metadata.last_plan().is_none() {
@@ -159,6 +161,7 @@ impl MetadataRules {
         }
         if let Some(plan) = metadata.plan() {
             let change = plan.changes.iter().find(|change| {
+                // The first change that has not taken effect.
                 metadata.partition(change.partition).is_some_and(|record| record.replicas != change.to)
             });
             let current_record = change.and_then(|change| metadata.partition(change.partition));
@@ -199,7 +202,7 @@ impl MetadataRules {
 fn undrained_partition(metadata: &Metadata, removed: &BTreeSet<u64>) -> Option<String> {
     let accepts_replicas =
         |(_, record): &(NodeId, &NodeRecord)| record.state == NodeState::Active && !record.is_draining;
-    let target_count = metadata.nodes().filter(accepts_replicas).count();
+    let accepting_node_count = metadata.nodes().filter(accepts_replicas).count();
     let is_leaving =
         |(node, record): &(NodeId, &NodeRecord)| record.is_draining || removed.contains(&node.value());
     for (node, _) in metadata.nodes().filter(is_leaving) {
@@ -207,7 +210,8 @@ fn undrained_partition(metadata: &Metadata, removed: &BTreeSet<u64>) -> Option<S
             let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
             // Only a leader can supply a copy.
             metadata.partition(*id).is_some_and(|partition| {
-                partition.leader.is_some() && partition.replicas.len().max(min_in_sync) <= target_count
+                partition.leader.is_some()
+                    && partition.replicas.len().max(min_in_sync) <= accepting_node_count
             })
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {

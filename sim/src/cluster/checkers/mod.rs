@@ -5,7 +5,7 @@
 //! [`Violation`] if its invariant fails. It keeps its own records and never trusts a node's conclusions.
 //!
 //! In a *step*, a node handles some inputs and is then *drained*: it returns all its outputs. A *forced recovery* continues
-//! a cluster with one node, the *survivor*. A restore from a backup counts as one, too.
+//! a cluster with one node, the *survivor*. A restore from a backup counts as a forced recovery, too.
 //!
 //! # Faults that Raft does not tolerate
 //!
@@ -153,17 +153,21 @@ pub struct Checkers {
     elections: ElectionSafety,
     append_only: LeaderAppendOnly,
     log_matching: LogMatching,
+    /// The committed log and its memberships.
     committed: Committed,
+    /// Checks that the term and the indexes of a node never go back.
     monotone: Monotone,
     /// The commands that the state machines have applied, with their results.
     applied_commands: StateMachineSafety,
     durable_promises: DurablePromise,
     formation: Formation,
     features: Features,
+    /// Checks the state that a node finds on a damaged disk.
     stored: Stored,
     gossip: Gossip,
     metadata: MetadataRules,
     records: Records,
+    /// Knows the nodes that belong to a second cluster.
     clusters: OneCluster,
     session_ids: SessionIds,
     fencing_tokens: FencingTokens,
@@ -172,10 +176,11 @@ pub struct Checkers {
     survivor: Survivor,
     /// `None` without the coordination workload, and after events that its rules do not cover.
     coordination: Option<Coordination>,
-    /// `None` if the workload is unknown, and among thousands of partitions.
+    /// The sequential model of the log. `None` if the workload is unknown, and in a run with thousands of partitions.
     model: Option<model::Model>,
+    /// Checks the watches and sessions of clients after a forced recovery.
     after_loss: AfterLoss,
-    /// Time of a forced recovery or a restore.
+    /// Time of the last forced recovery or restore; `None` if there was none.
     forced_recovery_at: Option<Duration>,
     /// The IDs that joining nodes were given.
     enrolled_ids: BTreeSet<NodeId>,
@@ -189,7 +194,9 @@ pub struct Checkers {
     /// Whether leaders use read leases. Then an uneven clock does not excuse a voter that breaks its promise.
     has_read_leases: bool,
     disruption: Disruption,
+    /// Checks the budgets of each step.
     steps: Steps,
+    /// Checks how nodes cope with a slow or failing state machine.
     machines: Machines,
     databases: Databases,
     /// Indexes at which a leader has appended the command that makes state machines fail.
@@ -203,11 +210,15 @@ pub struct Checkers {
     pub(crate) backup_bytes: usize,
     /// Bytes that the nodes without their state have fetched so far.
     pub(crate) fetched_bytes: u64,
+    /// The time in which the cluster must recover from the faults. It has nothing to do with a forced recovery.
     pub(crate) recovery: Recovery,
     uneven_clocks: UnevenClocks,
+    /// Knows when calls must succeed.
     service: Service,
     health: Health,
+    /// Checks that each request gets exactly one reply.
     conservation: Conservation,
+    /// Counts the checks and the exemptions.
     tally: Tally,
     /// Simulated time since the run began.
     now: Duration,
@@ -226,7 +237,7 @@ pub struct Checkers {
     damaged_nodes: BTreeSet<u64>,
     /// Whether each node considers its disk full.
     is_disk_full: SortedMap<u64, bool>,
-    /// Nodes with records that have decayed.
+    /// Nodes on whose disks a fault has corrupted partition records.
     decayed_nodes: BTreeSet<u64>,
     /// Description of damage that could be repaired, and is still there.
     unrepaired_damage: Option<String>,
@@ -240,7 +251,8 @@ pub struct Checkers {
     quarantined_nodes: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     forgers: BTreeSet<u64>,
-    /// Divergence that a node has reported in this step. It is recorded after the commands of the step, which explain it better.
+    /// Divergence that a node has reported in this step. It becomes a violation only after the commands of the step were
+    /// checked, because a violation in one of those describes the cause better.
     pending_divergence: Option<String>,
     has_stopped_checking: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
@@ -341,7 +353,7 @@ impl Checkers {
         self.ignored_rules.extend(Rule::ALL.iter().copied().filter(|rule| !still_checked.contains(rule)));
     }
 
-    /// Excludes a node from most checks.
+    /// Excludes a node from most checks: it counts as damaged, and as a member of another cluster.
     pub fn ignore_node(&mut self, node: u64) {
         self.damaged_nodes.insert(node);
         self.clusters.mark_foreign(node);

@@ -1,5 +1,7 @@
 //! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: all recipes.)
 //!
+//! Locks, elections, semaphores and barriers are queues of keys. The key of a participant is its *entry*, or its *place*.
+//!
 //! In log order, a participant may proceed only when the earlier entries that block it are deleted, which also makes fencing
 //! tokens increase. In real time, their holders must have stopped relying on them by then. A clock that jumps or drifts
 //! during a lease can break that.
@@ -21,15 +23,15 @@ use super::{Rule, Verdict, broken};
 pub struct Tenure {
     /// Key prefix of the queue.
     pub queue: Bytes,
-    /// The rule by which it proceeded.
+    /// The condition under which it could proceed: as an exclusive lock, a shared lock, a semaphore, and so on.
     pub turn: Turn,
     /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
-    /// Index of the state that let it proceed, or a higher one that the log had reached by then.
+    /// Log index by which it had proceeded: that of the state which let it proceed, or a higher one that the log had reached.
     pub since: LogIndex,
     /// Time when it learned that it may proceed, in nanoseconds.
     pub from: u64,
-    /// Time when it no longer relied on its place.
+    /// Time when it no longer relied on its place, in nanoseconds.
     pub until: u64,
 }
 
@@ -43,17 +45,21 @@ pub struct MutualExclusion {
 /// An attempt of a participant to remove its keys.
 struct Departure {
     keys: Range,
+    /// Index of the transaction that deletes the keys.
     index: LogIndex,
 }
 
 /// An entry of a queue.
 struct QueueEntry<'a> {
     key: &'a Bytes,
-    /// Index at which it was deleted.
+    /// Index at which it was deleted; `None` if it still exists.
     deleted_at: Option<LogIndex>,
 }
 
-/// Returns the entries of all queues, by their tokens.
+/// End of the key of a participant that wants a shared lock.
+const SHARED_KEY_SUFFIX: &[u8] = b"shared";
+
+/// Returns the entries of all queues, by their fencing tokens.
 fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_>> {
     let mut entries = SortedMap::new();
     for Change { at, key, before, after } in
@@ -68,7 +74,7 @@ fn queue_entries(changes: &[Change<Entry>]) -> SortedMap<LogIndex, QueueEntry<'_
     entries
 }
 
-/// Checks whether a rule lets a participant proceed next to others, of which `exclusive_count` do not share.
+/// Checks whether a participant may proceed beside `other_count` others, of which `exclusive_count` are exclusive holders.
 fn admits(turn: Turn, other_count: usize, exclusive_count: usize) -> bool {
     match turn {
         Turn::First => other_count == 0,
@@ -94,7 +100,8 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
         None => tenure.since,
     };
     let entries_ahead = || queue_at(proceeded_at_latest).filter(|(token, _)| **token < tenure.token);
-    let exclusive_count = entries_ahead().filter(|(_, entry)| !entry.key.ends_with(b"shared")).count();
+    let exclusive_count =
+        entries_ahead().filter(|(_, entry)| !entry.key.ends_with(SHARED_KEY_SUFFIX)).count();
     if own_entry.is_none() || !admits(tenure.turn, entries_ahead().count(), exclusive_count) {
         let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
         return broken(
@@ -119,14 +126,14 @@ impl MutualExclusion {
         self.tenures.push(tenure);
     }
 
-    /// Reads a transaction of a session. It may be the one with which a participant leaves its queue.
+    /// Reads a transaction. One that scans and then deletes a range is how a participant leaves its queue.
     pub fn on_transaction(&mut self, at: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
             self.departures.push(Departure { keys: range.clone(), index: at });
         }
     }
 
-    /// Returns how often the place of a holder ended at one of these indexes.
+    /// Returns the number of holders whose entries were deleted at the end of a session.
     pub fn count_handovers(
         &self,
         changes: &[Change<Entry>],

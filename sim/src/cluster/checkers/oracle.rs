@@ -22,6 +22,7 @@ use crate::cluster::app::{Application, Call, Executed, Ticket};
 /// Time and ticket of the latest call among all operations that come earlier in the log.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct LatestCall {
+    /// Simulated time at which the call began.
     called_ns: u64,
     ticket: Ticket,
 }
@@ -34,10 +35,13 @@ impl LatestCall {
 
 /// Compares the history of the clients with the log.
 pub(super) fn check<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
-    let mut machine = app.machine_of(app.releases());
+    let latest_release = app.releases();
+    let mut machine = app.machine_of(latest_release);
+    // The version of the state machine's rules, which starts at 1.
     let mut version = 1;
     let mut executed_tickets = BTreeSet::new();
     let mut queries = answered_queries(history);
+    // A query is not checked if a forced recovery has lost the state that it read.
     queries.retain(|index, _| !commands.may_be_lost(*index));
     for (_, queries) in queries.iter_mut().filter(|(index, _)| is_missing_in_database(commands, **index)) {
         queries.retain(|query| !reads_database(app, query));
@@ -48,6 +52,7 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         replay_order(app, commands)
     {
         let index = *index;
+        // The queries at lower indexes have seen the state before this command.
         let later_queries = queries.split_off(&index);
         check_queries(&machine, &queries, &mut latest_call)?;
         queries = later_queries;
@@ -59,10 +64,11 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         context.version = *entry_version;
         if version != *entry_version {
             version = *entry_version;
+            // Tells the state machine that its version was raised.
             machine.raised(&context);
         }
-        if app.coordinates() && Ticket::unwrap(ticketed_command).is_none() {
-            // The command of a program has no history, but may change what the clients see.
+        if has_key_value_store(app) && Ticket::unwrap(ticketed_command).is_none() {
+            // A command of another workload has no ticket and is not in `history`, but may change what the clients see.
             machine.apply_in(&context, ticketed_command);
             continue;
         }
@@ -114,13 +120,20 @@ fn is_missing_in_database(commands: &StateMachineSafety, index: LogIndex) -> boo
 
 /// Checks whether a query is for the application's own state machine, and not for the key-value store beside it.
 fn reads_database(app: &impl Application, query: &Operation) -> bool {
-    !app.coordinates() || query.call.bytes().starts_with(&own_query(&[]))
+    let own_query_prefix = || own_query(&[]);
+    !has_key_value_store(app) || query.call.bytes().starts_with(&own_query_prefix())
 }
 
-/// Checks the same for a command.
+/// Checks whether the state machine of an application is a key-value store, or has one beside it.
+fn has_key_value_store(app: &impl Application) -> bool {
+    app.coordinates()
+}
+
+/// Checks whether a command is for the application's own state machine, and not for the key-value store beside it.
 fn writes_database(app: &impl Application, executed: &Executed) -> bool {
     let command = Ticket::unwrap(&executed.command).map_or(&executed.command[..], |(_, command)| command);
-    !app.coordinates() || command.starts_with(&own_command(&[]))
+    let own_command_prefix = || own_command(&[]);
+    !has_key_value_store(app) || command.starts_with(&own_command_prefix())
 }
 
 /// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.

@@ -51,8 +51,8 @@ impl ReadLeases {
         self.transferred_terms.contains(&term)
     }
 
-    /// Checks the lease that `leader` holds after a step, with its term and its members. Nodes that have not heard from it
-    /// `heard_since` may vote for another node.
+    /// Checks the lease that `leader` holds after a step, with its term and its members. `lease` is `None` if it holds none.
+    /// Nodes that last heard from it before `heard_since` may vote for another node.
     pub fn check_lease(
         &mut self,
         leader: u64,
@@ -79,6 +79,7 @@ impl ReadLeases {
                 return violation("across a membership change");
             }
         }
+        // A node that has recently heard from its leader has promised not to vote for another one.
         let is_bound_by_promise = |node: &NodeId| {
             let has_heard = node.value() == leader
                 || self.heard_at.get(&(node.value(), term)).is_some_and(|heard_at| *heard_at >= heard_since);

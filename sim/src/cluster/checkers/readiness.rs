@@ -19,7 +19,8 @@ pub(super) const CATCH_UP_VALIDITY: Duration = Duration::from_secs(11);
 /// Remembers what each node must have caught up with.
 #[derive(Default)]
 pub struct Readiness {
-    /// The commit index of the cluster over the last [`CATCH_UP_VALIDITY`].
+    /// The times at which the commit index of the cluster has advanced, and its new values. Of those older than
+    /// [`CATCH_UP_VALIDITY`], only the newest is kept.
     commits: VecDeque<(Duration, LogIndex)>,
     /// Commit index of the cluster when the process of each node started.
     commit_at_start: SortedMap<u64, LogIndex>,
@@ -41,7 +42,7 @@ impl Readiness {
         self.commit_at_start.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
     }
 
-    /// Records that `node` takes the commit index of a leader that has a successor. It cannot know that.
+    /// Records that `node` takes the commit index of a leader that has a successor. The node cannot know of the successor.
     pub fn record_deposed_leader(&mut self, node: u64, now: Duration) {
         self.deposed_leader_at.insert(node, now);
     }

@@ -63,8 +63,8 @@ pub(super) fn check_effort(node: u64, effort: u64) -> Verdict {
     )
 }
 
-/// Checks the bytes by which a journal exceeds its size. A receiver has earned no more than what the node has `sent_bytes`, and
-/// the row after each chunk.
+/// Checks the bytes by which a journal exceeds its size. Beyond the default, a receiver of the state may retain at most what the node
+/// has sent (`sent_bytes`), plus the row after each chunk.
 pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Verdict {
     let limit = to_u64(Knob::ReaderBytes.or(READER_RETAINED_BYTES)) + 2 * sent_bytes;
     if excess_bytes <= limit {
@@ -82,9 +82,11 @@ pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Ve
 pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     let LogUsage { used, records, state, snapshot_bytes, segment, segments_per_snapshot } = usage;
     let entry_bytes = snapshot_bytes.max(2 * state).next_multiple_of(segment);
-    // A simulated segment holds only a few writes, so up to half of it stays unused.
+    // Deleted records that are not reclaimed yet take as much as the retained ones, plus three segments.
     let live_bytes = 2 * records + 3 * segment + entry_bytes;
+    // The active and the preallocated segments.
     let extra_segments = (segments_per_snapshot + 5).max(9);
+    // A simulated segment holds only a few writes, so up to half of it stays unused. The last term is for two snapshots.
     let limit = 2 * live_bytes + extra_segments * segment + 2 * state;
     if used <= limit {
         return Ok(());

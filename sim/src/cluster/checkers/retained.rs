@@ -23,7 +23,8 @@ pub(super) struct RetentionHistory {
     retentions: SortedMap<TopicId, SortedMap<u32, Retention>>,
     /// Version of each topic that each node knew at its last check.
     known_versions: SortedMap<(u64, TopicId), u32>,
-    /// Version that each node knew before the check that followed its last batch.
+    /// Oldest version of each topic whose retention can explain a drop of each node: the entry of `known_versions` when the node
+    /// wrote its last batch.
     oldest_versions: SortedMap<(u64, TopicId), u32>,
     /// Nodes that have written a batch since their last check.
     nodes_with_new_batch: BTreeSet<u64>,
@@ -59,14 +60,16 @@ impl RetentionHistory {
         }
     }
 
-    /// Records the retention of a topic in a version. A node that recovers applies its log without showing the changes.
+    /// Records the retention of a topic in a version. A restarted node replays its log without reporting the changes,
+    /// so [`Self::on_topic_change`] does not see every version.
     pub(super) fn record_retention(&mut self, id: TopicId, version: u32, retention: Retention) {
         self.retentions.entry(id).or_default().insert(version, retention);
     }
 
     /// Records the topic versions that `node` knows, after its drops were checked.
     pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
-        if self.nodes_with_new_batch.remove(&node) {
+        let has_new_batch = self.nodes_with_new_batch.remove(&node);
+        if has_new_batch {
             let known_versions = self.known_versions.range(all_topic_keys(node));
             self.oldest_versions.extend(known_versions.map(|(key, version)| (*key, *version)));
         }

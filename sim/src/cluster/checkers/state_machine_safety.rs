@@ -22,7 +22,7 @@ use crate::kit::report::brief;
 pub struct StateMachineSafety {
     /// Applied command at each index, with its answer and the version of the rules.
     executed: SortedMap<LogIndex, Executed>,
-    /// The commands that each running node has applied.
+    /// The indexes that each running node has applied since it started or installed a snapshot.
     applied_ranges: SortedMap<u64, IndexRange>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
     indexes_by_command_hash: SortedMap<u128, LogIndex>,
@@ -30,8 +30,10 @@ pub struct StateMachineSafety {
     installed_snapshots: SortedMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost_range: Option<IndexRange>,
+    /// `None` unless the cluster has continued with a database that does not match the survivor's log.
     pub(super) adopted_rows: Option<AdoptedRows>,
-    /// Whether no command has a ticket, whatever its first bytes are.
+    /// Whether no command has a [`Ticket`], the prefix with which a simulated client makes a command unique. Bytes that look like
+    /// one are then part of the command.
     is_without_tickets: bool,
 }
 
@@ -42,13 +44,14 @@ struct IndexRange {
     last: LogIndex,
 }
 
-/// The database of a survivor that was fetching its state, with which the cluster has continued.
+/// The database with which the cluster has continued after a forced recovery, if the survivor was fetching its state. The
+/// *rows* of that database may be ahead of the survivor's log, or behind it.
 pub(super) struct AdoptedRows {
     /// Index up to which the rows and the survivor's log have the same commands.
     common_prefix_end: LogIndex,
-    /// Index at which the log continues.
+    /// Index at which the log continues after the recovery.
     pub(super) log_continues_at: LogIndex,
-    /// The commands up to the last index of the rows that the log has lost.
+    /// The commands that the rows contain and the survivor's log lacks.
     pub(super) ahead_of_log: Vec<Executed>,
 }
 
@@ -137,11 +140,18 @@ impl StateMachineSafety {
 
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        self.installed_snapshots.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
+        if let Some(snapshot) = &batch.snapshot {
+            self.installed_snapshots.insert(node, snapshot.at.index);
+        }
     }
 
     /// Records that all commands of a step of `node` have been checked.
     pub fn on_drained(&mut self, node: u64) {
+        self.continue_after_installed_snapshot(node);
+    }
+
+    /// Expects the next command of `node` after the snapshot that it has installed in this step, if any.
+    fn continue_after_installed_snapshot(&mut self, node: u64) {
         if let Some(snapshot_index) = self.installed_snapshots.remove(&node) {
             self.on_start(node, Some(snapshot_index));
         }
@@ -153,7 +163,7 @@ impl StateMachineSafety {
         let index = *index;
         let violation = |description: String| broken(Rule::StateMachineSafety, description);
         if self.installed_snapshots.get(&node).is_some_and(|snapshot_index| *snapshot_index < index) {
-            self.on_drained(node);
+            self.continue_after_installed_snapshot(node);
         }
         let last_applied = &mut self.applied_ranges.entry(node).or_default().last;
         if *last_applied >= index {
@@ -211,7 +221,7 @@ impl StateMachineSafety {
         self.indexes_by_command_hash.get(&xxh3_128(command)).copied()
     }
 
-    /// Checks that `node` has neither applied a command nor started from a snapshot of applied commands.
+    /// Returns whether `node` has neither applied a command nor started from a snapshot of applied commands.
     pub fn has_executed_nothing(&self, node: u64) -> bool {
         self.applied_ranges.get(&node).is_none_or(|range| range.last == LogIndex::default())
     }
@@ -224,7 +234,8 @@ impl StateMachineSafety {
     }
 }
 
-/// Returns whether two nodes have rejected the same transaction, one for the feature level and one as unknown.
+/// Returns whether two nodes have rejected the same transaction in different words: release 0.1.0 as malformed, and a later
+/// release for the feature level.
 fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
     let is_old_and_new_rejection = |by_first_release: &Executed, by_later_release: &Executed| {
         is_answer_of_first_release(&by_first_release.answer)

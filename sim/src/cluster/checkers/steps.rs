@@ -43,8 +43,9 @@ pub struct Steps {
 struct Step {
     /// The log at the end of the previous step.
     previous_log: Option<LogState>,
-    /// Number of inputs, and of those that are Raft messages.
+    /// Number of inputs.
     input_count: usize,
+    /// Number of the inputs that are Raft messages.
     raft_input_count: usize,
     /// Whether the node has changed its role, or has restored a snapshot.
     has_changed_role_or_restored: bool,
@@ -59,6 +60,7 @@ struct Step {
 #[derive(Clone, Copy)]
 struct LogState {
     indexes: Indexes,
+    /// Index of the first entry that the node has in memory.
     first_in_memory: Option<LogIndex>,
 }
 
@@ -91,7 +93,7 @@ impl Steps {
         self.nodes.remove(&node);
     }
 
-    /// Records an input of `node`. A report of an unreachable peer belongs to the drain.
+    /// Records an input of `node`. A report of an unreachable peer does not count, since it arises while the outputs are sent.
     pub fn on_input(&mut self, node: u64, input: &Input) {
         let step = self.nodes.entry(node).or_default();
         if !matches!(input, Input::Unreachable(_)) {
@@ -140,6 +142,7 @@ impl Steps {
         let after = running_node
             .indexes()
             .map(|indexes| LogState { indexes, first_in_memory: running_node.first_entry() });
+        // Takes the completed step, and begins the next one.
         let step =
             self.nodes.insert(node, Step { previous_log: after, ..Step::default() }).unwrap_or_default();
         let violation =
@@ -169,6 +172,7 @@ impl Steps {
         let before = before.indexes;
         let after = after.indexes;
         let applied_count = after.applied.value().saturating_sub(before.applied.value());
+        // Partitions are counted only if the step has applied a single metadata command, and another entry after it.
         let examined_count = match &step.metadata_changes[..] {
             [(at, deltas)] if *at < after.applied && !self.has_executor => {
                 examined_partitions(running_node.metadata(), deltas)
@@ -182,7 +186,7 @@ impl Steps {
                 "applies {applied_count} entries, and examines {examined_count} partitions"
             ));
         }
-        // Each input and each proposal has a budget of its own.
+        // Each input and each proposal has a budget of its own. So only a step with one Raft message and no new entry is checked.
         let limit = 2 * (Knob::SentPerStep.or(SENT_ENTRIES_MAX) + SENT_ENTRIES_OVER_BUDGET);
         let has_one_budget = step.input_count == 1 && step.raft_input_count == 1 && before.last == after.last;
         if has_one_budget

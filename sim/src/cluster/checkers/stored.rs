@@ -28,13 +28,13 @@ pub struct Stored {
 struct Disk {
     /// Newest state, including the write in progress.
     newest: DiskSummary,
-    /// Hash of each state, with the hash of the state before it.
+    /// Maps the hash of each state to the hash of the state before it.
     predecessors: SortedMap<u128, u128>,
-    /// Last state that the disk has reported as durable.
+    /// Hash of the last state that the disk has reported as durable.
     durable_hash: u128,
     /// Whether the disk was replaced by an older copy since its last start.
     is_reverted: bool,
-    /// Number of damages since its last start.
+    /// Number of faults that have damaged it since its last start.
     damage_count: usize,
 }
 
@@ -45,8 +45,9 @@ struct DiskSummary {
     standing: FormationState,
     hard_state: HardState,
     start: LogStart,
-    /// Sum of the entry hashes up to each entry. `base` is the sum up to the start of the log.
+    /// For each entry of the log, the sum of the entry hashes up to it. The sums include `base_sum`.
     hash_sums: VecDeque<u64>,
+    /// Sum of the hashes of the entries that compaction has dropped.
     base_sum: u64,
 }
 
@@ -101,7 +102,7 @@ impl Stored {
         let is_known = disk.predecessors.contains_key(&hash) || hash == DiskSummary::default().hash();
         let damage_count = core::mem::take(&mut disk.damage_count).max(1);
         let predecessor_of = |state_hash: &u128| disk.predecessors.get(state_hash).copied();
-        // Each damage may cost one batch.
+        // Each damage may cost one batch, so the durable state and its `damage_count` predecessors are acceptable.
         let mut recent_hashes =
             core::iter::successors(Some(disk.durable_hash), predecessor_of).take(1 + damage_count);
         let is_recent = recent_hashes.any(|state_hash| state_hash == hash);

@@ -23,7 +23,7 @@ pub struct Watched {
     pub changes: Changes,
 }
 
-/// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
+/// Compares a change with the one in the log. An answer that reaches its size limit omits the previous values of keys.
 fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
     let may_omit_previous_value = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
     (delivered.at, &delivered.key, &delivered.after) == (expected.at, &expected.key, &expected.after)
@@ -66,7 +66,8 @@ impl Watches {
             let is_missed = |change: &Change<Entry>| {
                 *after < change.at && change.at <= *until && range.contains(&change.key)
             };
-            *until > last_read_index || changes.iter().any(is_missed)
+            let is_beyond_read_log = *until > last_read_index;
+            is_beyond_read_log || changes.iter().any(is_missed)
         };
         match self.rejected_watches.iter().find(|watch| !is_rejection_justified(watch)) {
             None => Ok(()),

@@ -1,6 +1,9 @@
 //! (Ours) No request succeeds without permission.
 //!
-//! A command or a query needs it at its position in the log. Any other request needs it under every change that its
+//! The *programs* are the client of the simulator's workloads, which has all the grants that it needs unless an operator
+//! *suspends* it by a revocation or a restriction. *Tenants* are the other named clients.
+//!
+//! A command or a query needs its permission at its position in the log. Any other request needs it under every change that its
 //! node knows to be committed, with no delay: when it arrives, and again when records are returned. A node that has applied a
 //! removal tells the removed node only the members and the lineage.
 
@@ -38,6 +41,7 @@ pub struct Permissions {
     tenant_callers: SortedMap<LogIndex, Principal>,
     /// Successes at indexes that are not known to be committed yet.
     unconfirmed_successes: SortedMap<LogIndex, Vec<PendingRequest>>,
+    /// What the running process of each node knows, and the requests that it has not answered.
     nodes: SortedMap<u64, Process>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     pub(super) has_missed_entry: bool,
@@ -46,7 +50,7 @@ pub struct Permissions {
 #[derive(Clone, Default)]
 struct PolicyVersion {
     model: PolicyModel,
-    /// Number of the first requested changes that can no longer take effect after this version.
+    /// Position in `requested_changes` of the first change that may still take effect after this version.
     first_open_change: usize,
 }
 
@@ -54,15 +58,19 @@ struct PolicyVersion {
 struct Process {
     /// The sender that the driver has announced for the next requests.
     announced_sender: Option<Sender>,
+    /// Commit index at the end of its last step.
     commit: LogIndex,
+    /// Applied index at the end of its last step.
     applied: LogIndex,
     /// The nodes whose removal this node has applied.
     removed: BTreeSet<NodeId>,
+    /// Unanswered requests of named clients and of removed nodes.
     pending: SortedMap<RequestId, PendingRequest>,
     /// Why the node had to refuse each open request of an exchange. A later exchange may bring its response.
     exchange_denials: SortedMap<ExchangeRequestId, String>,
 }
 
+/// Identifies one of the partition requests that a client sends together in an exchange.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
 struct ExchangeRequestId {
     caller: Principal,
@@ -73,18 +81,20 @@ struct ExchangeRequestId {
 #[derive(Debug)]
 struct PendingRequest {
     sender: Sender,
+    /// The permissions that it needs. An exchange needs one for each of its partition requests, in their order.
     needs: Vec<RequiredPermission>,
+    /// The session in which it is proposed, if any.
     session: Option<LogIndex>,
     /// Whether it ends that session. A restricted client cannot end one without an owner.
     ends_session: bool,
-    /// The session of an exchange.
+    /// The session of the exchange; `None` if the request is no exchange.
     exchange_session: Option<u64>,
     /// Whether it is checked at an index of the log: it is a proposal, or a query of the state machine.
     is_checked_at_index: bool,
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
     denial_reason: Option<String>,
-    /// Index that the node had applied then.
+    /// Index that the node had applied when the request arrived.
     applied: LogIndex,
 }
 
@@ -124,7 +134,8 @@ impl Permissions {
             .unwrap_or_default()
     }
 
-    /// Returns why a node that knows this commit index has to refuse a request.
+    /// Returns why a node that knows this commit index has to refuse a request. Changes that are requested but not committed
+    /// count in favor of the sender.
     fn denial_reason(
         &self,
         commit: LogIndex,
@@ -203,12 +214,9 @@ impl Permissions {
             return;
         }
         let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
-        // These are checked at their index in the log, or for each request of the exchange.
-        let needs = if pending.is_checked_at_index || pending.exchange_session.is_some() {
-            &[][..]
-        } else {
-            &pending.needs
-        };
+        // The needs of a request with a log index are checked at that index, and those of an exchange one by one below.
+        let are_needs_checked_later = pending.is_checked_at_index || pending.exchange_session.is_some();
+        let needs: &[RequiredPermission] = if are_needs_checked_later { &[] } else { &pending.needs };
         pending.denial_reason = if !is_removed {
             self.denial_reason(commit, &sender, needs)
         } else if is_open_to_removed_nodes(request) {
@@ -240,6 +248,7 @@ impl Permissions {
         let Output::Reply { id, reply } = output else { return Ok(()) };
         let commit = process.commit;
         let Some(pending) = process.pending.remove(id) else { return Ok(()) };
+        // Why the node had to refuse the first partition request of the exchange that it has wrongly served.
         let mut exchange_denial = None;
         if let Some(exchange_session) = pending.exchange_session
             && let Some(exchanged) = reply.exchanged()
@@ -306,7 +315,7 @@ impl Permissions {
             let position =
                 self.requested_changes[first_open_change..].iter().position(|requested| *requested == change);
             model.apply(&change);
-            // A later copy of the same request may still follow.
+            // The change itself stays open, because a later copy of the same request may still be committed.
             self.policy_history.insert(
                 index,
                 PolicyVersion { model, first_open_change: first_open_change + position.unwrap_or_default() },
@@ -363,7 +372,7 @@ impl Permissions {
     }
 }
 
-/// Tenants have their grants for all topics or for none, so one name stands for each.
+// Tenants have their grants for all topics or for none, so `TOPIC` stands for every topic.
 const READ_TOPIC: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
 const WRITE_TOPIC: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
 const PRODUCE_TO_TOPIC: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
@@ -432,7 +441,7 @@ fn partition_results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionReques
     Some(reply.exchanged()?.answers.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Returns whether a request has passed the checks. Tenants write only what is invalid, so that they change no topic.
+/// Returns whether a request has passed the access checks.
 fn is_success(reply: &Reply) -> bool {
     match (partition_results(reply), reply) {
         (Some(results), _) => results.iter().any(was_permitted),
@@ -443,6 +452,8 @@ fn is_success(reply: &Reply) -> bool {
     }
 }
 
+/// Returns whether a partition request has passed the access checks. Tenants write only invalid batches, so that they change no
+/// topic: `Malformed` therefore counts as permitted.
 fn was_permitted(result: &Result<Answer, PartitionRequestError>) -> bool {
     matches!(result, Ok(_) | Err(PartitionRequestError::Malformed(_)))
 }

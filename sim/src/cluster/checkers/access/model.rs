@@ -11,12 +11,13 @@ use rivven_cluster::wire::codec;
 
 use crate::cluster::app::names::TENANT_KEYS;
 
-/// A permission that a request needs.
+/// A permission that a request needs: the kind of access, and the kind and the name of the resource.
 pub(super) type RequiredPermission = (Access, Resource, &'static str);
 
 /// The restrictions and revocations at one position of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PolicyModel {
+    /// The grants of each restricted client. A client without an entry is unrestricted.
     grants: SortedMap<Principal, Vec<Grant>>,
     revoked: BTreeSet<Revocation>,
 }
@@ -31,11 +32,12 @@ impl PolicyModel {
                     client_grants.retain(|grant| !grants.contains(grant));
                 }
             }
+            // The other changes only add permissions.
             Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.apply_permissively(change),
         }
     }
 
-    /// Applies only what a change allows, for one that may or may not be in effect.
+    /// Applies the permissions that a change adds, and none that it removes. This is for a change that may or may not be in effect.
     pub(super) fn apply_permissively(&mut self, change: &Change) {
         match change {
             Change::Restrict(client, grants) | Change::Grant(client, grants) => {
@@ -113,7 +115,7 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
             ranges.push((Access::Write, Range::key(key)))
         }
         Err(_) => {
-            // A transaction follows a tag of one byte.
+            // A transaction follows a tag of one byte. Anything else counts as an empty transaction, which needs nothing.
             let Transaction { conditions, then, otherwise } =
                 codec::decode(command.get(1..).unwrap_or_default()).unwrap_or_default();
             ranges.extend(conditions.into_iter().map(|(key, _)| (Access::Read, Range::key(key))));
@@ -132,16 +134,15 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
 pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
     /// Length of the prefix that distinguishes a structured query from a plain key.
     const QUERY_PREFIX_BYTES: usize = 16;
-    let decoded = match query.get(QUERY_PREFIX_BYTES..) {
-        Some(body) if rivven_cluster::kv::looks_like_a_query(query) => Some(codec::decode(body)),
-        Some(_) | None => None,
-    };
-    let range = match decoded {
-        None => Range::key(query.to_vec()),
-        Some(Ok(Query::Scan(scan))) => scan.range,
-        Some(Ok(Query::Count(range) | Query::Watch { range, .. })) => range,
-        Some(Ok(Query::Version(key))) => Range::key(key),
-        Some(_) => return Vec::new(),
+    let range = match query.get(QUERY_PREFIX_BYTES..) {
+        Some(body) if rivven_cluster::kv::looks_like_a_query(query) => match codec::decode(body) {
+            Ok(Query::Scan(scan)) => scan.range,
+            Ok(Query::Count(range) | Query::Watch { range, .. }) => range,
+            Ok(Query::Version(key)) => Range::key(key),
+            Ok(_) | Err(_) => return Vec::new(),
+        },
+        // Any other query is a plain key.
+        Some(_) | None => Range::key(query.to_vec()),
     };
     required_permissions(Access::Read, &range).collect()
 }

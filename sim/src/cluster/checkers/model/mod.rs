@@ -37,6 +37,7 @@ use crate::cluster::scenario::conditions::Program;
 
 /// The states of one branch of the log, and the claims about them.
 pub(super) struct Model {
+    /// The application that the run uses.
     program: Program,
     /// Index after which the branch begins. No earlier branch has reached it.
     base_index: LogIndex,
@@ -44,8 +45,9 @@ pub(super) struct Model {
     last_read_index: LogIndex,
     /// Cluster time at that index.
     time: Duration,
-    /// `None` once an entry is missing.
+    /// The join tokens at that index; `None` once an entry is missing.
     tokens: Option<Arc<Enrollment>>,
+    /// The state after each entry.
     states: SortedMap<LogIndex, State>,
     /// Each claim, with the last index of the longest log when its call returned.
     claims: Vec<(Claim, LogIndex)>,
@@ -112,6 +114,7 @@ impl Model {
         verdict
     }
 
+    /// Records a claim whose call returned when the longest log ended at `last_index`.
     pub(super) fn claim(&mut self, claim: Claim, last_index: LogIndex) {
         self.claims.push((claim, last_index));
     }
@@ -132,6 +135,7 @@ impl Model {
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
                 if let Some(command) = accounts.command_in(executed) {
+                    // The cluster time of a command is known only if the model has the state at its index.
                     let time = (executed.index == *index).then_some(state.time);
                     Arc::make_mut(&mut accounts).apply(executed, command, time);
                 }
@@ -146,6 +150,7 @@ impl Model {
         Claim { when, description, holds }: &Claim,
         last_index: LogIndex,
     ) -> Option<Verdict> {
+        // The first and the last index of the states that may explain the claim. The first state follows `BIRTH`.
         let range_since =
             |first_index: LogIndex| (first_index.max(BIRTH.index.next()).min(last_index), last_index);
         let (first_index, last_candidate_index) = match *when {
@@ -159,6 +164,7 @@ impl Model {
             When::Since(first_index) => range_since(first_index),
             // The first entry of a branch is empty, so its state also stands for the one at the base.
             When::InBranchOf(index) if index > self.base_index => range_since(self.base_index.next()),
+            // The index belongs to an earlier branch, so any state so far may explain the claim.
             When::InBranchOf(_) => range_since(BIRTH.index),
             When::Never => {
                 let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true))
@@ -181,7 +187,8 @@ impl Model {
             }
         }
         let index_count = last_candidate_index.value() - first_index.value() + 1;
-        if refuted_count < index_count {
+        let has_undecided_state = refuted_count < index_count;
+        if has_undecided_state {
             return None;
         }
         Some(broken(

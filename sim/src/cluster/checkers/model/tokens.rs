@@ -17,10 +17,12 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) type Key = [u8; 32];
 
-/// Mirrors the private type of the cluster state, as do the types below.
+/// The join tokens and the pending admissions. This type and those below mirror private types of the cluster state, so that they
+/// decode the same bytes.
 #[derive(Clone, Default, Deserialize, PartialEq)]
 pub(crate) struct Enrollment {
     pub(crate) tokens: SortedMap<Key, Token>,
+    /// By the ID of the joining node.
     pub(crate) admissions: SortedMap<u64, Admission>,
     /// Highest node ID that was admitted.
     pub(crate) last: Option<u64>,
@@ -30,8 +32,10 @@ pub(crate) struct Enrollment {
 pub(crate) struct Token {
     /// Identifies the certificate authority that signs for the joining nodes.
     authority: [u8; 20],
+    /// Cluster time at which it expires.
     pub(crate) expires: Duration,
     pub(crate) uses_left: u32,
+    /// IDs of the nodes that it has admitted.
     pub(crate) admitted: Vec<u64>,
     pub(crate) is_revoked: bool,
 }
@@ -46,20 +50,34 @@ pub(crate) struct Admission {
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct JoiningNode {
+    /// Key of the token that the node has shown.
     pub(crate) token: Key,
+    /// Identifies the node's own key.
     pub(crate) key: Key,
     pub(crate) address: String,
+    /// ID of the member that it replaces, if any.
     pub(crate) replaces: Option<u64>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Change {
-    Create { key: Key, authority: [u8; 20], uses: u32, lifetime: Duration },
+    Create {
+        key: Key,
+        authority: [u8; 20],
+        uses: u32,
+        lifetime: Duration,
+    },
+    /// Revokes the token with this public ID.
     Revoke(String),
+    /// Admits a joining node under this node ID.
     Admit(u64, JoiningNode),
+    /// Stores the certificate for the admission of this node ID.
     Certify(u64, Vec<u8>),
+    /// Removes the admission of this node ID.
     Close(u64),
+    /// Only removes what has expired.
     Tick,
+    /// Updates and extends the admission of this node ID.
     Amend(u64, JoiningNode),
 }
 
@@ -80,6 +98,7 @@ impl Enrollment {
 
     /// Applies a change. Returns whether the tables had capacity for it.
     pub(crate) fn apply(&mut self, now: Duration, change: Change) -> bool {
+        // An expired token stays in the table for a day.
         self.tokens.retain(|_, token| now.saturating_sub(token.expires) < DAY);
         self.admissions.retain(|_, admission| now < admission.expires);
         let is_valid = |token: &Token| token.uses_left > 0 && now < token.expires;

@@ -16,15 +16,19 @@ pub(crate) const FACTOR_CHANGES: u16 = 7;
 pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
 /// Feature level from which a minority of new replicas may be on inactive nodes.
 const INACTIVE_REPLICAS_LEVEL: u16 = 7;
+/// Maximum length of a topic name, as in Kafka.
 const NAME_BYTES_MAX: usize = 249;
 
+/// The model of all topics.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Topics(SortedMap<TopicId, Topic>);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Topic {
     pub(crate) spec: TopicSpec,
+    /// Starts at 1, and grows with each change of `spec`.
     pub(crate) version: u32,
+    /// Number of partitions.
     pub(crate) partitions: usize,
 }
 
@@ -61,6 +65,7 @@ impl Topics {
                 format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", at.index);
             return broken(Rule::Model, description);
         }
+        // The outcome by the model; `None` if the command must be refused.
         let expected = match command {
             Command::CreateTopic { spec, assignments } => {
                 self.create(TopicId::new(at.index.value()), spec, assignments, metadata)
@@ -80,6 +85,7 @@ impl Topics {
                     Some(_) | None => None,
                 }
             }
+            // The model has no opinion on other commands.
             _ => answer.clone().ok(),
         };
         let library_topics = Topics::of(metadata);
@@ -95,7 +101,8 @@ impl Topics {
         )
     }
 
-    /// Returns the topic whose version has changed without a command, with its replication factor.
+    /// Returns the topic whose version has changed without a metadata command, with its new replication factor. Only a change of
+    /// that factor does so.
     pub(super) fn factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
         let mut topics = metadata.topics();
         let (id, changed_topic) = topics.find(|(id, record)| {
@@ -166,9 +173,10 @@ impl Topics {
         metadata: &Metadata,
     ) -> Option<Outcome> {
         let partition_count = assignments.len();
-        if let Some((id, topic)) = self.named(&spec.name) {
-            return (topic.spec == *spec && topic.partitions == partition_count)
-                .then_some(Outcome::Created(id));
+        if let Some((existing_id, topic)) = self.named(&spec.name) {
+            // Creating the same topic again is idempotent.
+            let is_same_topic = topic.spec == *spec && topic.partitions == partition_count;
+            return is_same_topic.then_some(Outcome::Created(existing_id));
         }
         if !is_valid_spec(spec) || !can_place(spec, assignments, metadata) {
             return None;
@@ -219,7 +227,7 @@ fn is_valid_name(name: &str) -> bool {
             .all(|character| matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '.' | '_' | '-'))
 }
 
-/// Checks that a node is registered, and from level 7 that it is not draining.
+/// Checks that a node is registered, and from [`DRAIN_BLOCKS_REPLICAS`] on that it is not draining.
 fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
     metadata
         .node(node)

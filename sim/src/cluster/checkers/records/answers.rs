@@ -55,9 +55,9 @@ impl Records {
         end: Offset,
         request_epoch: Option<LeaderEpoch>,
     ) -> Verdict {
-        let Some(epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
+        let Some(present_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let epoch = request_epoch.as_ref().unwrap_or(epoch);
+        let epoch = request_epoch.as_ref().unwrap_or(present_epoch);
         match committed.batches.range(end..).find(|(_, (_, commit_epoch))| commit_epoch < epoch) {
             Some((first, _)) if !self.has_unknown_baseline(id) => violation(format!(
                 "node {node} reports that {id} ends at {end}, but an earlier leader has committed offset {first}"
@@ -93,6 +93,7 @@ impl Records {
             if metadata.partition(id).is_none() {
                 continue;
             }
+            // `follows_baseline` forgets the state of a replica that is not back in sync after an unclean election.
             let has_missed_unclean_election =
                 self.baseline_epochs.contains_key(&id) && !self.checked_states.contains_key(&(node, id));
             if has_missed_unclean_election {
@@ -111,7 +112,8 @@ impl Records {
         Ok(())
     }
 
-    /// Describes an answer that the committed records still contradict.
+    /// Checks the unconfirmed answers again, and forgets those that are now confirmed or excused. Describes the first one that
+    /// the committed records still contradict.
     ///
     /// A leader may have crashed before its last commit was checked. While its partition cannot commit, it is therefore enough that
     /// each replica that may be elected has the records.
@@ -128,12 +130,11 @@ impl Records {
             }
             let Some(partition) = metadata.partition(id) else { continue };
             let Err(violation) = self.check_response(UNKNOWN_NODE, &response) else { continue };
-            if self
+            let may_predate_unclean_election = self
                 .baseline_epochs
                 .get(&id)
-                .is_some_and(|epoch| self.end_if_written(id, &response, *epoch).is_some())
-            {
-                // The answer may be older than an unclean election.
+                .is_some_and(|epoch| self.end_if_written(id, &response, *epoch).is_some());
+            if may_predate_unclean_election {
                 continue;
             }
             let is_on_all_electable_replicas =
@@ -151,22 +152,24 @@ impl Records {
         first_violation
     }
 
-    /// Returns the offset after the records of an answer, if a leader before this epoch has written them.
+    /// Returns the offset after the records of an answer, if they were written in a leader epoch before `epoch_bound`. Of an
+    /// acknowledged batch, only the first record counts.
     fn end_if_written(
         &self,
         id: PartitionId,
         response: &ClientResponse,
         epoch_bound: LeaderEpoch,
     ) -> Option<Offset> {
-        let earlier_batches = self.written_records.range(
+        let partition_batches = self.written_records.range(
             (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound),
         );
-        let mut earlier_batches = earlier_batches
+        let mut earlier_batches = partition_batches
             .filter(|((.., epoch), _)| *epoch < epoch_bound)
             .map(|((_, first, _), bytes)| (*first, bytes));
         if let ClientResponse::Record { offset, value, .. } = response {
             let contains_record = |(first, bytes): (Offset, &Bytes)| {
                 let Some(position) = offset.value().checked_sub(first.value()) else { return false };
+                // Decodes the batch up to the record at `offset`.
                 let Ok(record_count) = u32::try_from(position + 1) else { return false };
                 let Some(records) = records_in(bytes, record_count) else { return false };
                 records.last().is_some_and(|record| record.value == value)
@@ -195,6 +198,7 @@ impl Records {
         Ok(())
     }
 
+    /// Compares an answer of `node` with the records that are committed so far.
     pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
         let Some(id) = response.partition() else { return Ok(()) };
         if self.has_unknown_baseline(id) {
@@ -208,7 +212,7 @@ impl Records {
             ClientResponse::Unwritten(_) | ClientResponse::End { .. } | ClientResponse::MayDelete { .. } => {
                 Ok(())
             }
-            // These compare two answers, between which the log may have changed.
+            // A client derives these from two answers, between which the partition may have lost records.
             ClientResponse::Diverged(_) | ClientResponse::Reordered(_) | ClientResponse::Skipped { .. }
                 if may_have_lost =>
             {
@@ -222,7 +226,7 @@ impl Records {
             ClientResponse::Skipped { offset, time, found, .. } => {
                 // If a deleted record had its timestamp from a fast clock, the remaining records can have earlier ones.
                 let mut skipped_timestamps = committed.timestamps.range(deleted_before.min(*found)..*found);
-                if *offset < deleted_before && skipped_timestamps.all(|(_, written)| written < time) {
+                if *offset < deleted_before && skipped_timestamps.all(|(_, timestamp)| timestamp < time) {
                     return Ok(());
                 }
                 violation(format!("a search by time has skipped a record of {id} before {found}"))

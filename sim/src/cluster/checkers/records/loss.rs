@@ -8,7 +8,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Committed, Records, StartBounds, Superseded, batches_by_offset};
 
 impl Records {
-    /// Returns whether a replica is checked. After an unclean election, it must have learned of that, and be in sync again.
+    /// Returns whether a replica is compared with the baseline. After an unclean election, the replica must know of the election
+    /// and be in sync again; until then, its earlier checks are forgotten.
     ///
     /// The first check of the winner moves the baseline.
     pub(super) fn follows_baseline(&mut self, node: u64, id: PartitionId, replica: &Replica) -> bool {
@@ -40,6 +41,7 @@ impl Records {
             committed: committed.clone(),
             leader_start: start_bounds.leader_start,
         });
+        // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
         let mut kept_end = log.start;
         committed.batches.retain(|first, (meta, _)| {
             let batch_end = first.plus(meta.count.into());
@@ -118,11 +120,11 @@ impl Records {
             let is_complete = superseded.truncate_to_match(log);
             let committed = self.committed.entry(id).or_default();
             if committed.end < superseded.end {
-                let is_replaced = committed
+                let replaces_committed_batch = committed
                     .batches
                     .iter()
                     .any(|(first, batch)| superseded.batches.get(first) != Some(batch));
-                if is_replaced || !is_complete {
+                if replaces_committed_batch || !is_complete {
                     self.lost_in_recovery.insert(id);
                 }
                 *committed = superseded;

@@ -6,7 +6,8 @@
 //!   high watermarks of leaders ───────────┘                                       └─ answers to producers, consumers
 //! ```
 //!
-//! An unclean election moves the baseline: the committed records become those that its winner has, and all rules continue.
+//! The *baseline* of a partition is the sequence of committed records with which replicas and answers are compared. An unclean
+//! election moves it: the committed records become those that its winner has, and all rules continue.
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -62,12 +63,12 @@ pub struct Records {
     pub(super) retries_within: Duration,
     /// Partition logs of each node, with all writes that the node has submitted to its disk.
     logs: SortedMap<u64, Logs<()>>,
-    /// Records that were written at each offset in each leader epoch.
+    /// Encoded records of each batch that any node has written, by the first offset and the leader epoch of the batch.
     written_records: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
-    /// Time at which each batch was appended, or `None` if retention by time may fail for it. Empty once a node's
-    /// monotonic clock has jumped or drifted.
+    /// Time at which each batch was appended, or `None` if a wrong wall clock has given it a timestamp, so that its age is not
+    /// checked. Empty once a node's monotonic clock has jumped or drifted.
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
-    /// Time at which each batch of a producer first reached a node.
+    /// Time at which each batch of a producer first reached a node, by the producer ID and the sequence number.
     sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Time at which each batch without a producer ID first reached a node, by its records.
     unstamped_sent_at: SortedMap<(PartitionId, Bytes), Duration>,
@@ -75,11 +76,13 @@ pub struct Records {
     last_write_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
     last_write_completed_at: Option<Duration>,
-    /// Simulated time, if this world checks the age of records.
+    /// Simulated time. `None` if the ages of records are not checked: in this world, or since `are_clocks_uneven` was set.
     now: Option<Duration>,
+    /// Whether the monotonic clock of some node has jumped or drifted.
     are_clocks_uneven: bool,
     /// Latest time that the wall clock has shown to the process of each node.
     wall_clocks: SortedMap<u64, WallSeconds>,
+    /// The baseline of each partition.
     committed: SortedMap<PartitionId, Committed>,
     /// Epoch and high watermark that each leader last sent to a follower, until its replica is checked.
     sent_watermarks: SortedMap<(PartitionId, u64), (LeaderEpoch, Offset)>,
@@ -112,7 +115,7 @@ pub struct Records {
     wiped_replicas: BTreeSet<(PartitionId, u64)>,
     /// Lowest `min_in_sync` that each partition ever had.
     lowest_min_in_sync: SortedMap<PartitionId, usize>,
-    /// Answers to producers and consumers, from nodes that were not checked since.
+    /// Answers to producers and consumers, each with the node that gave it. They wait for the next check of that node.
     queued_responses: Vec<(u64, ClientResponse)>,
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
     unconfirmed_responses: Vec<ClientResponse>,
@@ -122,7 +125,7 @@ pub struct Records {
     deleted_until: SortedMap<PartitionId, Offset>,
     /// Bounds for the log start of the replicas that may be elected.
     start_bounds: SortedMap<PartitionId, StartBounds>,
-    /// Producer IDs whose batches fence earlier ones.
+    /// Producer IDs that have sent a [`Question::Fencing`]. Their records must be committed in the order in which they were sent.
     fencing_producers: BTreeSet<ProducerId>,
     /// Highest offset up to which a client has read each partition, and then asked to delete it.
     deletable_until: SortedMap<PartitionId, Offset>,
@@ -172,7 +175,7 @@ pub enum ClientResponse {
     End {
         /// Partition of the records.
         partition: PartitionId,
-        /// That offset.
+        /// Offset after the last committed record.
         end: Offset,
         /// The epoch in which the node led when the request arrived, if it did and the request was part of an exchange.
         request_epoch: Option<LeaderEpoch>,
@@ -192,21 +195,21 @@ pub enum ClientResponse {
     Trimmed {
         /// Partition of the records.
         partition: PartitionId,
-        /// That offset.
+        /// Offset of the first remaining record.
         start: Offset,
     },
     /// A consumer has read the records before an offset, and is about to delete them.
     MayDelete {
         /// Partition of the records.
         partition: PartitionId,
-        /// That offset.
+        /// Offset of the first record that has to stay.
         before: Offset,
     },
     /// The deletion of the records before an offset is acknowledged.
     Deleted {
         /// Partition of the records.
         partition: PartitionId,
-        /// That offset.
+        /// Offset of the first remaining record.
         start: Offset,
     },
     /// A search for the timestamp of a record has found a later offset.
@@ -229,6 +232,7 @@ pub enum ClientResponse {
 /// The committed records of a partition.
 #[derive(Clone, Default)]
 struct Committed {
+    /// Offset after the last committed record.
     end: Offset,
     /// Batches by their first offset, with the leader epoch in which each was committed.
     batches: SortedMap<Offset, (BatchMeta, LeaderEpoch)>,
@@ -238,7 +242,7 @@ struct Committed {
     offsets_by_sequence: SortedMap<(ProducerId, u64), Offset>,
     /// Offset of each value. No value is produced twice.
     values: SortedMap<Bytes, Offset>,
-    /// Number of the last record of each producer, whatever outcome that producer has seen.
+    /// Number of the last committed record of each simulated producer. [`origin_of`] reads both numbers from a value.
     last_record_numbers: SortedMap<u64, u64>,
 }
 
@@ -246,13 +250,18 @@ struct Committed {
 struct Superseded {
     id: PartitionId,
     committed: Committed,
+    /// [`StartBounds::leader_start`] before the election.
     leader_start: Offset,
 }
 
+/// What identifies a batch at a given offset.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct BatchMeta {
+    /// Leader epoch in which it was appended.
     epoch: LeaderEpoch,
+    /// Number of its records.
     count: u32,
+    /// Its producer ID and sequence number, if it has them.
     stamp: Option<Stamp>,
 }
 
@@ -262,10 +271,13 @@ impl BatchMeta {
     }
 }
 
-/// Returns the keys of all nodes for a partition.
+/// Returns the range of the map keys `(id, node)` of all nodes.
 fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
     (id, u64::MIN)..=(id, u64::MAX)
 }
+
+/// A bound that is not below any version of a topic.
+const ANY_TOPIC_VERSION: u32 = u32::MAX;
 
 fn violation(description: String) -> Verdict {
     broken(Rule::Records, description)
@@ -277,7 +289,8 @@ impl Records {
         self.now = (!self.are_clocks_uneven).then_some(now);
     }
 
-    /// Stops checking ages: a node's monotonic clock has jumped or drifted. Returns whether there are records.
+    /// Stops checking ages: a node's monotonic clock has jumped or drifted. Returns whether any partition has
+    /// committed records, whose ages now go unchecked.
     pub fn stop_checking_ages(&mut self) -> bool {
         self.are_clocks_uneven = true;
         self.now = None;
@@ -290,7 +303,7 @@ impl Records {
         self.logs.get(&node)?.get(id)
     }
 
-    /// Returns the end of that log, or zero if there is none.
+    /// Returns the end of the log that `node` has written of a partition, or zero if there is none.
     fn log_end(&self, node: u64, id: PartitionId) -> Offset {
         self.log(node, id).map(Log::end).unwrap_or_default()
     }
@@ -336,8 +349,8 @@ impl Records {
         }
     }
 
-    /// Records the answers of a leader to a fetch. It may give up a replica in the step in which it commits, and then
-    /// only these show its high watermark.
+    /// Records the responses of a leader to a fetch. The leader may lose its replica in the step in which it commits, and then
+    /// only these responses show its high watermark.
     pub fn on_fetch_response(&mut self, node: u64, deliveries: &[Delivery]) {
         for Delivery { partition, fetched, .. } in deliveries {
             if let Answer::Matches { high_watermark, .. } = fetched.answer {
@@ -352,7 +365,7 @@ impl Records {
         *latest = wall_clock.max(*latest);
     }
 
-    /// Records changes of the metadata that are committed, even if no node has applied them yet.
+    /// Records the partitions for which committed metadata changes report a possible loss, even if no node has applied them yet.
     pub fn record_losses(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
@@ -375,8 +388,12 @@ impl Records {
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
         let mut verdict = Ok(());
         self.retention_history.on_write(node);
-        for change in batch.logs.iter().filter(|change| change.partition.tombstones_of().is_none()) {
-            verdict = verdict.and_then(|()| self.check_append(node, change));
+        let is_tombstone_change = |change: &Change| change.partition.tombstones_of().is_some();
+        for change in batch.logs.iter().filter(|change| !is_tombstone_change(change)) {
+            // After the first violation, the changes are still recorded.
+            if verdict.is_ok() {
+                verdict = self.check_append(node, change);
+            }
             self.record_dropped_batches(node, change);
             self.logs.entry(node).or_default().note(change);
             self.checked_states.remove(&(node, change.partition));
@@ -421,8 +438,8 @@ impl Records {
         is_early && !self.logs.get(&node).is_some_and(has_later_batch)
     }
 
-    /// Stops checking the age of the last batches of a partition that have no timestamp. They take that of the next batch,
-    /// which is wrong.
+    /// Stops checking the ages of the batches without a timestamp at the end of a log. They inherit the timestamp of the batch
+    /// that is appended next, which comes from a wrong clock.
     fn forget_untimed_appends(&mut self, node: u64, id: PartitionId) {
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
         let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
@@ -438,11 +455,13 @@ impl Records {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now {
+            // These checks of the timestamp and the age need the simulated time.
             let is_from_wrong_clock = self.is_from_wrong_clock(node, batch.time, now);
             if is_from_wrong_clock {
                 self.forget_untimed_appends(node, id);
             }
             let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
+            // Since its latest reading, a wall clock can have advanced by at most the duration of the run.
             let is_far_behind_batch = |wall_time: &WallSeconds| {
                 wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
             };
@@ -457,9 +476,10 @@ impl Records {
                 Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
                 None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
             };
+            let has_write_just_completed = self.last_write_completed_at == self.now;
             let appended_at = match sent_at {
                 _ if is_from_wrong_clock => None,
-                Some(sent_at) if self.last_write_completed_at == self.now => {
+                Some(sent_at) if has_write_just_completed => {
                     let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
                     Some(previous_write_at.max(*sent_at))
                 }
@@ -472,8 +492,11 @@ impl Records {
                 *recorded_append_time = None;
             }
         }
-        let written = self.written_records.entry((id, batch.first, batch.epoch));
-        if *written.or_insert_with(|| batch.records.clone()) != batch.records {
+        let first_written_records = self
+            .written_records
+            .entry((id, batch.first, batch.epoch))
+            .or_insert_with(|| batch.records.clone());
+        if *first_written_records != batch.records {
             let first = batch.first;
             let epoch = batch.epoch;
             return violation(format!(
@@ -522,7 +545,7 @@ impl Records {
                 self.retention_history.record_retention(id.topic, topic.version, topic.spec.retention);
             }
             // If the node no longer knows the topic, all versions up to the last one count.
-            let topic_version = topic.map_or(u32::MAX, |topic| topic.version);
+            let topic_version = topic.map_or(ANY_TOPIC_VERSION, |topic| topic.version);
             self.check_dropped_batches(node, id, topic_version, replica)?;
             self.check_committed_records(node, id, state)?;
         }
@@ -597,6 +620,7 @@ impl Records {
         }
         let Some(dropped) = self.dropped_batches.get(&(node, id)) else { return Ok(()) };
         let deletable_until = self.deletable_until.get(&id).copied().unwrap_or_default();
+        // A client has asked to delete the batches up to there, so retention need not allow it.
         let dropped: Vec<&Entry<()>> = dropped.iter().filter(|batch| deletable_until < batch.end()).collect();
         if dropped.is_empty() {
             return Ok(());
@@ -615,10 +639,10 @@ impl Records {
         }
         let appended_at = |batch: &&Entry<()>| *self.appended_at.get(&(id, batch.first, batch.epoch))?;
         let last_appended_at = dropped.iter().filter_map(appended_at).max();
-        let youngest_age = self
-            .now
-            .zip(last_appended_at)
-            .map(|(now, last_appended_at)| now.saturating_sub(last_appended_at));
+        let youngest_age = match (self.now, last_appended_at) {
+            (Some(now), Some(last_appended_at)) => Some(now.saturating_sub(last_appended_at)),
+            (None, _) | (_, None) => None,
+        };
         let Some(log) = self.log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
         let remaining_bytes: u64 =
@@ -642,7 +666,8 @@ impl Records {
         };
         let dropped = self.dropped_batches.remove(&(node, id)).unwrap_or_default();
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
-        // A former leader may have committed records before it learned that it was replaced.
+        // The later of the epochs in which the node leads now or led at its last check; `None` for a follower. A former leader
+        // may have committed records before it learned that it was replaced.
         let leader_epoch = state.leads.max(previous_epoch);
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
         let checkable_end = state.high_watermark.min(state.durable).min(log.end());
@@ -670,6 +695,7 @@ impl Records {
                 // The batch was committed earlier and is trimmed on the node that committed it first.
                 continue;
             }
+            // A follower may be checked before its leader. A high watermark that the leader has sent then shows the commit.
             let mut sent_watermarks = self.sent_watermarks.range(all_node_keys(id)).map(|(_, sent)| sent);
             let covering_watermark =
                 sent_watermarks.find(|(epoch, watermark)| batch.epoch <= *epoch && batch.end() <= *watermark);
@@ -733,7 +759,7 @@ impl Records {
         None
     }
 
-    /// Returns the sum of the end offsets of the replicas that reassignments are waiting for.
+    /// Returns the sum of the end offsets of the replicas that reassignments are waiting for. It changes while they copy records.
     pub(super) fn reassignment_progress(&self, metadata: &Metadata) -> u64 {
         let mut sum = 0_u64;
         for (id, partition) in metadata.all_partitions() {
@@ -847,9 +873,9 @@ impl Committed {
         is_from_fencing_producer: bool,
     ) -> Verdict {
         let records = bytes.and_then(|bytes| records_in(bytes, count)).unwrap_or_default();
-        for (record, position) in records.into_iter().zip(0..) {
+        for (record, position_in_batch) in records.into_iter().zip(0..) {
             let value = record.value;
-            let offset = first.plus(position);
+            let offset = first.plus(position_in_batch);
             if let Some(previous_offset) = self.values.insert(value.clone(), offset) {
                 return violation(format!(
                     "{value:?} is committed at {previous_offset} and at {offset} of {id}"

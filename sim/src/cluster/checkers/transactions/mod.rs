@@ -51,7 +51,7 @@ pub(crate) fn matches_model(found: &Transacted, expected: &Transacted) -> bool {
         && found.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
 }
 
-/// Returns whether a node has called a transaction malformed, as release 0.1.0 does, which knows none.
+/// Returns whether a node has called a transaction malformed. Release 0.1.0 does so, because it has no transactions.
 pub(super) fn is_answer_of_first_release(answer: &[u8]) -> bool {
     matches!(Answer::decode(answer), Ok(Answer::Malformed))
 }
@@ -70,7 +70,7 @@ impl Transactions {
     pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
         let first_operation = transaction.then.first().cloned();
         let answer = self.model.transact(applied, transaction);
-        // A client may repeat a transaction that was refused.
+        // A transaction on accounts must be executed only once. A refused one does not count, since its client may repeat it.
         if answer.is_ok()
             && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account(&key)
@@ -138,6 +138,7 @@ impl Transactions {
     fn check_answers(&self, last_read_index: LogIndex, applied: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=last_read_index) {
             let is_reported_malformed = is_answer_of_first_release(answer);
+            // `None` if the answer is neither a result nor a refusal of a transaction.
             let answer = decode_answer::<Transacted>(answer).ok();
             let expected = self.model_answers.get(at);
             let matches_log = match (&answer, expected) {

@@ -25,7 +25,7 @@ pub struct Applied {
     pub level: u16,
 }
 
-/// The keys that commands without a ticket have set.
+/// The keys that the coordination workload has set. Commands with a ticket of the simulator do not reach it.
 #[derive(Default)]
 pub(crate) struct Model {
     pub(crate) keys: Keys,
@@ -69,7 +69,9 @@ impl Model {
         let is_met = self.is_met(&transaction);
         let operations = if is_met { transaction.then } else { transaction.otherwise };
         self.check_limits(applied.session, &operations)?;
-        self.first.get_or_insert(applied);
+        if self.first.is_none() {
+            self.first = Some(applied);
+        }
         let outcomes =
             operations.into_iter().map(|operation| self.apply_operation(applied, operation)).collect();
         Ok(Transacted { is_met, at: applied.at, outcomes })
@@ -87,11 +89,12 @@ impl Model {
         self.keys.get(key).map(|(entry, _)| entry)
     }
 
+    /// Returns the keys that belong to a session, and are deleted when it ends.
     fn held_by(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
     }
 
-    /// Checks that a range includes a key. One that begins before the system keys excludes them.
+    /// Checks that a range includes a key. A range that begins before the system keys excludes them.
     pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
         // `rivven.` sorts just before the prefix of the system keys.
         let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
@@ -176,11 +179,12 @@ impl Model {
 
     /// Writes a key, which belongs to the session if `is_held`. Returns its previous entry.
     fn put(&mut self, applied: Applied, key: Bytes, value: Bytes, is_held: bool) -> Option<Entry> {
+        // From this feature level on, an entry always has the log indexes of its creation and its last change. At earlier levels,
+        // they are zero until the first transaction.
         let has_indexes = self.level >= INDEXES;
-        // Earlier feature levels have no indexes before the first transaction.
         let modified = if has_indexes || self.first.is_some() { applied.at } else { LogIndex::default() };
         let before = self.entry(&key);
-        // No write takes the key of a recipe from its session.
+        // A system key, such as that of a lock, stays with its session even if another one writes it.
         let keeps_owner = has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes());
         let session = match before.and_then(|entry| entry.session) {
             Some(owner) if keeps_owner => Some(owner),
@@ -195,6 +199,7 @@ impl Model {
     /// Replaces or deletes the entry of a key, and records the change. Returns the previous entry.
     fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
         let (before, version) = self.keys.remove(&key).unzip();
+        // Versions are counted only from this feature level on.
         let previous_version = if self.level >= SYSTEM_KEYS { version.unwrap_or_default() } else { 0 };
         if let Some(entry) = &after {
             self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));

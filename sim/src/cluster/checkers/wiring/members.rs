@@ -35,7 +35,7 @@ impl Checkers {
         self.committed.members().removed().iter().map(|node| node.value())
     }
 
-    /// Checks the ID that a joining node is given.
+    /// Checks that the ID that a joining node is given was never used before.
     pub fn on_enroll(&mut self, node: NodeId) {
         let is_first_enrollment = self.enrolled_ids.insert(node);
         let verdict = if is_first_enrollment && !self.durable_promises.is_member(node.value()) {
@@ -51,7 +51,8 @@ impl Checkers {
         self.nodes_to_remove.extend(nodes.iter().copied().filter_map(NodeId::new));
     }
 
-    /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
+    /// Records that a second cluster may arise. Both may acknowledge writes until this time. From now on, only
+    /// [`Rule::OneCluster`] is checked, besides the rules that [`Self::stop_checking`] keeps.
     pub fn on_split_brain(&mut self, until: Duration) {
         let is_checked = !self.ignored_rules.contains(&Rule::OneCluster);
         self.stop_checking(Exemption::SplitBrain);

@@ -31,7 +31,8 @@ impl Checkers {
     /// Records that the monotonic clock of a node jumps or drifts. Nodes check their wall clocks against it, so the
     /// ages of records can no longer be checked.
     pub fn on_uneven_clocks(&mut self) {
-        if self.records.stop_checking_ages() {
+        let has_records = self.records.stop_checking_ages();
+        if has_records {
             self.exempt(Exemption::RecordAges);
         }
     }
@@ -210,10 +211,12 @@ impl Checkers {
             }
             Event::Halted { reason: Halt::Outdated(_) } => self.on_outdated(node),
             Event::Halted { .. } if self.latest_leader.node == node => self.on_leader_halt(node),
+            // The node has bootstrapped the cluster, or has joined it.
             Event::Formed { .. } | Event::TakenIn => {
                 self.count_check(Rule::Formation);
                 self.features.on_join(node);
             }
+            // A node has refused a message that no correct peer sends.
             Event::Alarm { from, refusal } if !self.forgers.contains(&from.value()) => {
                 let description = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.record_violation(Rule::Alarm, description);
@@ -226,6 +229,7 @@ impl Checkers {
                     self.pending_divergence = Some(format!("node {node} reports: {difference}"))
                 }
             },
+            // The workload causes this panic on purpose.
             Event::QueryPanicked { reason } if reason == ledger::PANIC_MESSAGE => {}
             Event::StateUnreadable { .. } if self.expects_unreadable_state => {}
             event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. }) => {
