@@ -75,7 +75,7 @@ pub(super) struct Disks {
     /// The nodes that have responded since the last search.
     responsive_nodes: BTreeSet<NodeId>,
     /// The leader's log of each partition.
-    leader_logs: SortedMap<PartitionId, SourceLog>,
+    leader_logs: SortedMap<PartitionId, LeaderLog>,
     /// The new replicas that are not in sync yet.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
     /// Pairs of a source and a target between which a copy has failed.
@@ -83,7 +83,7 @@ pub(super) struct Disks {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct SourceLog {
+struct LeaderLog {
     log: LogReport,
     reported_at: Instant,
 }
@@ -141,7 +141,7 @@ impl Disks {
         // A report covers the two lists of its query.
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
-                self.leader_logs.insert(id, SourceLog { log, reported_at: now });
+                self.leader_logs.insert(id, LeaderLog { log, reported_at: now });
             } else if let Some(copy) = self.copies.get_mut(&(id, node))
                 && copy.log.end != log.end
             {
@@ -189,8 +189,8 @@ impl Disks {
         if !self.is_connected {
             return;
         }
-        self.leader_logs.retain(|_, source| {
-            now < source.reported_at + heartbeat_interval.saturating_mul(EXPIRY_HEARTBEATS)
+        self.leader_logs.retain(|_, leader_log| {
+            now < leader_log.reported_at + heartbeat_interval.saturating_mul(EXPIRY_HEARTBEATS)
         });
         self.nodes.retain(|node, _| metadata.is_active(*node));
         let mut queries = SortedMap::new();
@@ -204,8 +204,8 @@ impl Disks {
             }
         }
         let is_stale = |id: &&PartitionId| {
-            self.leader_logs.get(*id).is_none_or(|source| {
-                source.reported_at + heartbeat_interval.saturating_mul(REFRESH_HEARTBEATS) <= now
+            self.leader_logs.get(*id).is_none_or(|leader_log| {
+                leader_log.reported_at + heartbeat_interval.saturating_mul(REFRESH_HEARTBEATS) <= now
             })
         };
         let copying_partitions: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
@@ -323,7 +323,7 @@ impl Disks {
     }
 
     pub(super) fn is_damaged(&self, id: PartitionId) -> bool {
-        self.leader_logs.get(&id).is_some_and(|source| source.log.is_damaged)
+        self.leader_logs.get(&id).is_some_and(|leader_log| leader_log.log.is_damaged)
     }
 
     pub(super) fn is_full(&self, node: NodeId) -> bool {
@@ -346,7 +346,7 @@ impl Disks {
     }
 
     fn partition_bytes(&self, id: PartitionId) -> u64 {
-        self.leader_logs.get(&id).map_or(0, |source| source.log.bytes)
+        self.leader_logs.get(&id).map_or(0, |leader_log| leader_log.log.bytes)
     }
 
     /// Returns whether no report is expected of a node.

@@ -5,7 +5,7 @@ use core::ops::{Bound, Range};
 use serde::{Deserialize, Serialize};
 
 use super::io::Consume;
-use super::mailboxes::RequestOrigin;
+use super::mailboxes::QuestionOrigin;
 use super::tail::{Tail, Tails};
 use super::tombstones::Tombstones;
 use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
@@ -234,7 +234,7 @@ pub(super) struct PendingRead {
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
     pub(super) reserved_bytes: usize,
     /// `None` unless the reader is a request in an exchange.
-    pub(super) origin: Option<RequestOrigin>,
+    pub(super) origin: Option<QuestionOrigin>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -37,7 +37,7 @@ pub(super) struct TaggedAnswer {
 pub(super) struct Mailboxes {
     by_session: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
-    questions: SortedMap<RequestId, RequestOrigin>,
+    questions: SortedMap<RequestId, QuestionOrigin>,
     /// Last number of a mailbox or a question.
     last_number: u64,
     /// The [deadline](Mailbox::deadline) of each mailbox, with its session.
@@ -90,7 +90,7 @@ struct LongPoll {
 
 /// The origin of a question.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct RequestOrigin {
+pub(super) struct QuestionOrigin {
     session: u64,
     mailbox_number: u64,
     tag: u64,
@@ -223,7 +223,7 @@ impl Mailboxes {
         }
         self.last_number += 1;
         let request_id = RequestId::new(QUESTION_BIT | self.last_number);
-        let origin = RequestOrigin {
+        let origin = QuestionOrigin {
             session,
             mailbox_number: mailbox.number(),
             tag,
@@ -237,12 +237,12 @@ impl Mailboxes {
     }
 
     /// Returns the origin of a request, if it is a question of an exchange.
-    pub(super) fn origin(&self, request_id: RequestId) -> Option<RequestOrigin> {
+    pub(super) fn origin(&self, request_id: RequestId) -> Option<QuestionOrigin> {
         self.questions.get(&request_id).copied()
     }
 
     /// Returns the mailbox of a question, unless it was dropped, and marks it as changed.
-    fn mailbox_mut(&mut self, origin: RequestOrigin) -> Option<&mut Mailbox> {
+    fn mailbox_mut(&mut self, origin: QuestionOrigin) -> Option<&mut Mailbox> {
         let mailbox = self.by_session.get_mut(&origin.session)?;
         if mailbox.number() != origin.mailbox_number {
             return None;
@@ -280,7 +280,7 @@ impl Mailboxes {
 
     /// Returns whether a question's mailbox was dropped.
     pub(super) fn is_orphan(&self, request_id: RequestId) -> bool {
-        let is_mailbox_dropped = |origin: RequestOrigin| {
+        let is_mailbox_dropped = |origin: QuestionOrigin| {
             self.by_session
                 .get(&origin.session)
                 .is_none_or(|mailbox| mailbox.number() != origin.mailbox_number)
@@ -307,7 +307,7 @@ impl Mailboxes {
             (origin.partition, request_id),
             !has_backlog,
         );
-        self.questions.insert(request_id, RequestOrigin { expected_bytes, ..origin });
+        self.questions.insert(request_id, QuestionOrigin { expected_bytes, ..origin });
         true
     }
 
@@ -318,14 +318,14 @@ impl Mailboxes {
     }
 
     /// Counts the bytes of a disk read against the grant of its session.
-    pub(super) fn reserve(&mut self, origin: RequestOrigin, bytes: usize) {
+    pub(super) fn reserve(&mut self, origin: QuestionOrigin, bytes: usize) {
         if let Some(mailbox) = self.mailbox_mut(origin) {
             mailbox.reserved_bytes += bytes;
         }
     }
 
     /// Undoes [`reserve`](Self::reserve).
-    pub(super) fn release(&mut self, origin: RequestOrigin, bytes: usize) {
+    pub(super) fn release(&mut self, origin: QuestionOrigin, bytes: usize) {
         if let Some(mailbox) = self.mailbox_mut(origin) {
             mailbox.reserved_bytes -= bytes;
         }

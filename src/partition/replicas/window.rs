@@ -47,7 +47,7 @@ const COPIES_MAX: usize = 2;
 /// Bytes in flight to each follower.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Windows {
-    followers: SortedMap<NodeId, Follower>,
+    followers: SortedMap<NodeId, FollowerWindow>,
     /// Upper bound of every window, from the settings.
     bytes_max: usize,
     /// Followers that may have room for a partition that waits.
@@ -57,7 +57,7 @@ pub(super) struct Windows {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Follower {
+struct FollowerWindow {
     window: Window,
     in_flight: SortedMap<PartitionId, InFlight>,
     /// Bytes in flight, and of the disk reads in progress.
@@ -125,7 +125,7 @@ impl Windows {
         }
     }
 
-    fn free_space(&self, follower: &Follower) -> usize {
+    fn free_space(&self, follower: &FollowerWindow) -> usize {
         follower.window.limit().min(self.bytes_max).saturating_sub(follower.bytes)
     }
 
@@ -137,8 +137,9 @@ impl Windows {
 
     /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
     pub(super) fn queue_if_blocked(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
-        let is_busy =
-            |follower: &Follower| self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty();
+        let is_busy = |follower: &FollowerWindow| {
+            self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty()
+        };
         let must_wait = self.followers.get(&node).is_some_and(is_busy);
         let follower = self.followers.entry(node).or_default();
         if must_wait {
@@ -327,7 +328,7 @@ impl Windows {
 
     /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
     pub(super) fn abandon_except_to(&mut self, followers: &[NodeId], partition: PartitionId) {
-        let is_removed = |(node, follower): &(&NodeId, &Follower)| {
+        let is_removed = |(node, follower): &(&NodeId, &FollowerWindow)| {
             !followers.contains(node) && follower.in_flight.contains_key(&partition)
         };
         let removed: Vec<NodeId> = self.followers.iter().filter(is_removed).map(|(node, _)| *node).collect();

@@ -182,8 +182,8 @@ fn check_detects_a_wrong_derived_index() {
         |metadata, _| metadata.partitions_by_node.clear(),
         |metadata, partition| metadata.leaderless.extend([partition]),
         |metadata, partition| metadata.reassigning.extend([partition]),
-        |metadata, _| metadata.lagging.extend([(id(1), 1)]),
-        |metadata, _| metadata.partitions += 1,
+        |metadata, _| metadata.lagging_counts.extend([(id(1), 1)]),
+        |metadata, _| metadata.partition_count += 1,
     ];
     for damage in damages {
         let mut metadata = world.metadata.clone();
