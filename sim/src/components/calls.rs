@@ -3,11 +3,12 @@
 //! The application also uses sessions that have ended, cancels requests, and sends commands that are too large. The invariants:
 //!
 //! * Each request that is not cancelled completes once, by its deadline. It succeeds only with the reply that it has received.
-//! * A command that may have been applied is retried only under the same number, and is never reported as not applied.
-//! * A session gives each number to one command. A command that is too large is never sent.
+//! * A command that may have been applied is retried only under the same sequence number, and is never reported as not applied.
+//! * A session gives each sequence number to one command. A command that is too large is never sent.
 //! * An outcome that the client does not wait for has no effect.
-//! * A retry follows a backoff, unless it has a new number or was redirected to another node.
-//! * A request has a further attempt in flight only after the documented silence. A command outside a session never has one.
+//! * A retry follows a backoff, unless it has a new sequence number or was redirected to another node.
+//! * A request has a further attempt in flight only after the previous one has been *silent*: without an outcome for
+//!   [`SILENCE_TIMEOUT`], or less for a renewal. A command outside a session never has a further attempt in flight.
 
 use core::time::Duration;
 
@@ -36,6 +37,8 @@ const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
 /// Time without an answer after which the client also tries another node.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 const BACKOFF_MAX: Duration = Duration::from_millis(60);
+/// Sequence number that marks the renewal of a session.
+const RENEWAL_SEQUENCE: u64 = 0;
 /// Length of a command that fits into no request.
 const OVERSIZED_COMMAND_BYTES: usize = 64 << 20;
 
@@ -76,7 +79,9 @@ struct World {
     /// The session that was opened last.
     newest_session: LogIndex,
     session_lifetimes: SortedMap<LogIndex, Duration>,
+    /// The requests that have neither completed nor been cancelled, by ID.
     pending_requests: SortedMap<u64, PendingRequest>,
+    /// The attempts that can still get an outcome, even if their requests have completed.
     attempts_in_flight: Vec<Attempt>,
     /// The ID of the request that has used each sequence number of each session.
     request_ids_by_sequence: SortedMap<(LogIndex, u64), u64>,
@@ -97,10 +102,11 @@ enum RequestKind {
 /// The model of a request that has not completed.
 struct PendingRequest {
     kind: RequestKind,
+    /// The deadline of the request.
     until: Instant,
-    /// Number of the attempt without an outcome.
+    /// Number of the attempt whose outcome the client waits for. `None` between attempts.
     awaited_attempt: Option<u64>,
-    /// Time at which that attempt counts as silent.
+    /// Time at which the awaited attempt counts as silent. `None` if it never does.
     silent_at: Option<Instant>,
     /// Numbers of the attempts that were silent. A late success still completes the request.
     silent_attempts: Vec<u64>,
@@ -110,6 +116,7 @@ struct PendingRequest {
     sent_to: Option<PeerName>,
     /// Time of the last outcome that calls for a backoff.
     backoff_started_at: Option<Instant>,
+    /// Whether an attempt has ended without revealing if it was applied.
     may_be_applied: bool,
     /// The reply to the last attempt that has an outcome.
     reply: Option<Reply>,
@@ -117,7 +124,9 @@ struct PendingRequest {
 
 #[derive(Clone, Copy)]
 struct Attempt {
+    /// ID of the request.
     id: u64,
+    /// Number of the attempt.
     attempt: u64,
     kind: RequestKind,
 }
@@ -132,12 +141,14 @@ impl PendingRequest {
 
 impl World {
     fn run(&mut self) {
+        // A request has the number of the step that starts it as its ID.
         for id in 0..STEPS {
             match self.rng.below(40) {
                 0..10 => self.start_request(id),
                 10 => self.cancel_recent_request(id),
                 11..32 if !self.attempts_in_flight.is_empty() => self.complete_attempt(),
                 _ => {
+                    // A rare long delay exceeds `SILENCE_TIMEOUT`.
                     let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
                     let millis = self.rng.below(millis_max);
                     self.advance_millis(millis);
@@ -216,7 +227,8 @@ impl World {
         if let Some(pending) = self.pending_requests.get_mut(&id)
             && pending.accepts_outcome_of(attempt, completes_request)
         {
-            self.marks.add(Mark::Late, u64::from(pending.awaited_attempt != Some(attempt)));
+            let is_late = pending.awaited_attempt != Some(attempt);
+            self.marks.add(Mark::Late, u64::from(is_late));
             if completes_request {
                 pending.silent_attempts.clear();
                 pending.retry_deadline = None;
@@ -233,6 +245,7 @@ impl World {
             }
             return self.handle(ClientInput::Answered { id, attempt, outcome });
         }
+        // The client does not wait for this outcome, so it must neither produce an output nor change its timer.
         let deadline = self.client.deadline();
         self.client.handle(self.now, ClientInput::Answered { id, attempt, outcome });
         assert_eq!(
@@ -244,7 +257,7 @@ impl World {
     }
 
     fn random_outcome(&mut self, kind: RequestKind) -> Result<Reply, Failure> {
-        // The client does not know the last of these addresses.
+        // The address is that of a known node, or of one further node.
         let other_address = address(self.rng.below(KNOWN_NODES + 1));
         Ok(match self.rng.below(22) {
             0 => return Err(Failure::NotSent(format!("{other_address} is unreachable"))),
@@ -313,8 +326,12 @@ impl World {
 
     /// Returns how long the first attempt of a request may be silent, or `None` if it waits until its deadline.
     fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
-        // Number 0 marks a renewal, which must succeed well within the lifetime.
-        if let Request::Propose(Proposal::Once { ticket: Ticket { session, number: 0, .. }, .. }) = request {
+        // A renewal must succeed well within the lifetime.
+        if let Request::Propose(Proposal::Once {
+            ticket: Ticket { session, number: RENEWAL_SEQUENCE, .. },
+            ..
+        }) = request
+        {
             return self.session_lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
         }
         if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE_TIMEOUT) }
@@ -358,6 +375,7 @@ impl World {
         {
             assert!(command.len() < OVERSIZED_COMMAND_BYTES, "command {id} is too large to be sent");
             match self.request_ids_by_sequence.insert((ticket.session, ticket.number), id) {
+                // A retry must use the same sequence number, and no other command may use it.
                 Some(first_request_id) => assert_eq!(first_request_id, id, "two commands share {ticket:?}"),
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
             }

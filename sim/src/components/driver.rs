@@ -44,7 +44,7 @@ pub(super) struct Process<M> {
     /// Distinguishes it from the earlier processes of its host.
     incarnation: u64,
     queue: Queue<Work>,
-    /// Its requests without a reply.
+    /// IDs of the requests that the node has yet to reply to.
     pub(super) pending: BTreeSet<RequestId>,
 }
 
@@ -53,6 +53,7 @@ pub(super) struct Processes<H, M> {
     pub(super) now: Instant,
     pub(super) running: SortedMap<H, Process<M>>,
     pub(super) last_request_id: RequestId,
+    /// Number of processes that were started, which gives each its incarnation.
     start_count: u64,
 }
 
@@ -63,7 +64,7 @@ pub(super) trait Driver {
 
     fn processes(&mut self) -> &mut Processes<Self::Host, Self::Machine>;
 
-    /// Carries out an output. That may end the process.
+    /// Carries out an output, which may end the process.
     fn handle_output(&mut self, host: Self::Host, output: NodeOutput);
 
     fn run_task(&mut self, host: Self::Host, task: StoreTask) -> NodeInput;
@@ -187,6 +188,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         &self.running[&host].machine
     }
 
+    /// Returns the last index that a node has applied, or 0 if it has no log.
     pub(super) fn applied(&self, host: H) -> LogIndex {
         self.node(host).indexes().map(|indexes| indexes.applied).unwrap_or_default()
     }
@@ -201,7 +203,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         WALL_CLOCK_START.plus(self.now.saturating_since(Instant::ORIGIN))
     }
 
-    /// Registers a new request, and returns its input. Its ID is left in `last_request_id`.
+    /// Records a new request as pending, and returns the input that delivers it. Afterwards, `last_request_id` is its ID.
     pub(super) fn request(&mut self, host: H, from: impl Into<Sender>, request: Request) -> NodeInput {
         self.last_request_id = self.last_request_id.next();
         if let Some(process) = self.running.get_mut(&host) {
@@ -227,7 +229,8 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     fn take_due(&mut self, host: H) -> Option<Work> {
         let now = self.now.as_nanos();
         let queue = &mut self.process_mut(host).queue;
-        if queue.next_at()? <= now { queue.pop().map(|(_, work)| work) } else { None }
+        let is_due = queue.next_at().is_some_and(|due_at| due_at <= now);
+        if is_due { queue.pop().map(|(_, work)| work) } else { None }
     }
 
     /// Returns the time and the host of the earliest turn.

@@ -54,11 +54,14 @@ struct State {
     one_way_delay: Duration,
     /// Longest time for which a packet waits.
     queue_delay_max: Duration,
-    /// Time until which the link is busy toward the near network, and toward the far one.
-    busy_until: [Instant; 2],
+    /// Time until which the link is busy toward the near network.
+    to_near_busy_until: Instant,
+    /// Time until which the link is busy toward the far network.
+    to_far_busy_until: Instant,
     /// Bytes that were sent to the link, including dropped ones.
     sent_bytes: SortedMap<Flow, u64>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
+    /// Number of datagrams that were put into a mailbox. It is also the sequence number of the last one.
     datagram_count: u64,
 }
 
@@ -105,7 +108,7 @@ impl Wire {
         seed: Seed,
     ) -> Wire {
         let one_way_delay = round_trip / 2;
-        let busy_until = [Instant::now(); 2];
+        let now = Instant::now();
         Wire(Arc::new(Mutex::new(State {
             seed,
             started_at: Instant::now(),
@@ -113,14 +116,15 @@ impl Wire {
             bandwidth_mbits,
             one_way_delay,
             queue_delay_max,
-            busy_until,
+            to_near_busy_until: now,
+            to_far_busy_until: now,
             sent_bytes: SortedMap::new(),
             mailboxes: SortedMap::new(),
             datagram_count: 0,
         })))
     }
 
-    /// Opens a socket that receives at `address`. It is bound to that, or to a wildcard.
+    /// Returns an environment with a new socket that receives at `address`. `bound_address` is the same address, or a wildcard.
     pub(super) fn environment(&self, address: SocketAddr, bound_address: SocketAddr) -> Environment {
         let mut state = lock(&self.0);
         state.socket_count += 1;
@@ -166,7 +170,7 @@ impl Clock for Wire {
     }
 
     fn wall(&self) -> WallSeconds {
-        WallSeconds(u32::try_from(WALL_START_SECONDS).unwrap_or_default())
+        WallSeconds(u32::try_from(WALL_START_SECONDS).expect("the wall clock starts before 2106"))
             .plus(lock(&self.0).started_at.elapsed())
     }
 }
@@ -187,7 +191,7 @@ impl State {
         let now = Instant::now();
         // At 1 Mbit/s, a byte takes 8,000 ns.
         let transmission_time = |bytes: u64| Duration::from_nanos(bytes * 8000 / self.bandwidth_mbits);
-        let busy_until = &mut self.busy_until[usize::from(to_far)];
+        let busy_until = if to_far { &mut self.to_far_busy_until } else { &mut self.to_near_busy_until };
         let is_queue_full = *busy_until > now + transmission_time(QUEUE_BYTES) + self.queue_delay_max;
         if bytes > MTU_BYTES || is_queue_full {
             return None;
@@ -226,6 +230,7 @@ impl AsyncUdpSocket for Socket {
                 .is_none_or(|((first_arrival, _), _)| arrives_at < *first_arrival);
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
             mailbox.arriving.insert((arrives_at, state.datagram_count), datagram);
+            // The receiver's timer is set for the datagram that was first until now.
             if arrives_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }

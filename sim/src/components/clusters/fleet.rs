@@ -29,23 +29,27 @@ const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
 pub(super) struct Fleet {
     pub(super) rng: Stream,
+    /// What is installed on each host. In this struct, each `u64` is the number of a host.
     pub(super) installations: SortedMap<u64, Installation>,
     pub(super) processes: Processes<u64, Journal>,
-    /// The links of each process.
+    /// The links of each running process, by the name that it has dialed.
     pub(super) links: SortedMap<u64, SortedMap<PeerName, Link>>,
     /// The host to which each name resolves.
     pub(super) dns: SortedMap<PeerName, u64>,
     /// The hosts on one side of a network partition.
     pub(super) isolated_hosts: BTreeSet<u64>,
+    /// The checker of the safety rules.
     pub(super) history: History,
     pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
     pub(super) has_strangers: bool,
-    /// Whether the transport names the lineage of each sender as QUIC does. Below feature level 7, it always does.
+    /// Whether the transport tells a recipient the lineage of each sender, as QUIC does in its streams.
+    ///
+    /// Below [`LINEAGE_IN_MESSAGES_LEVEL`], it does so regardless of this flag.
     sends_lineage_in_streams: bool,
     /// The lineage that each process names in its streams.
     stream_lineages: SortedMap<u64, Lineage>,
-    /// Each command is the next byte, so that no command is proposed twice.
+    /// The last proposed command. A command is one byte, which counts up so that no command is proposed twice.
     last_command: u8,
     /// The host that is sampled more often than the others.
     favored_host: u64,
@@ -115,7 +119,9 @@ impl Fleet {
         self.running_hosts().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
     }
 
-    /// Recovers the disk of a member, or replaces it with its restored backup.
+    /// Recovers the disk of a member, or replaces it with its restored backup. Does nothing if the node has no cluster.
+    ///
+    /// With `is_independent`, the new generation gets a cluster ID of its own.
     pub(super) fn begin_generation(
         &mut self,
         installation: &mut Installation,
@@ -264,7 +270,7 @@ impl Fleet {
         if self.is_running(peer_host) && is_on_same_side { Link::Up(peer_host) } else { Link::Down }
     }
 
-    /// Sends a message over the first link that fits, whichever cluster that leads to.
+    /// Sends a message over the first link that has the recipient's address or node ID, even if it leads into another cluster.
     fn send(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
         let peer_host = self.links[&host].iter().find_map(|(name, link)| {
             let Link::Up(peer_host) = *link else { return None };
@@ -278,6 +284,7 @@ impl Fleet {
         let sender = self.node(host);
         let sends_lineage_in_streams =
             self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
+        // The message passes through its encoding, as on a real network.
         let input =
             NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
         let lineage = if sends_lineage_in_streams { self.stream_lineages.get(&host).copied() } else { None };
@@ -304,6 +311,7 @@ impl Fleet {
 
     /// Answers a lookup of a node's gossip address. Only the lookup of a name can return a loopback address.
     fn resolve(&mut self, host: u64, name: PeerName) {
+        // The answer is a random subset of an IPv4, an IPv6, a wildcard and a loopback address.
         let address_texts = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let all_addresses =
             address_texts.iter().map(|text| text.parse::<SocketAddr>().expect("a valid address"));

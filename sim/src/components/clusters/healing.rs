@@ -27,7 +27,7 @@ pub(super) fn heal(fleet: &mut Fleet) {
     assert_eq!(violation, None, "a healed fleet makes progress");
 }
 
-/// Each leader commits a command or yields. Of two connected clusters with different initial voters, at most one commits.
+/// Each leader commits a command, or yields to an older cluster. Of two connected clusters with different initial voters, at most one commits.
 ///
 /// Returns the violation, if there is one.
 fn leader_violation(fleet: &mut Fleet) -> Option<String> {
@@ -47,6 +47,7 @@ fn leader_violation(fleet: &mut Fleet) -> Option<String> {
             Some(Reply::Rejected(Rejection::YoungerCluster { .. })) => {
                 fleet.history.marks.add(Mark::Yielded, 1)
             }
+            // A binary that lacks the version in force cannot serve.
             _ if !supports_version => {}
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
@@ -60,7 +61,7 @@ fn leader_violation(fleet: &mut Fleet) -> Option<String> {
 /// Returns whether the nodes on two hosts belong to different clusters, and must have noticed each other.
 fn must_have_merged(fleet: &Fleet, host: u64, peer: u64) -> bool {
     let is_linked = fleet.links[&host].values().any(|link| *link == Link::Up(peer));
-    // A recovery makes the log index jump. Afterwards, a cluster may take any unknown ID for a lost member.
+    // A recovery makes the log index jump beyond `u32::MAX`. After one, a cluster may take any unknown ID for a lost member.
     let is_recovered =
         |host| fleet.node(host).indexes().is_some_and(|indexes| indexes.last.value() > u32::MAX.into());
     if !is_linked || fleet.has_strangers {

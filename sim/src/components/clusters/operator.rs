@@ -21,6 +21,7 @@ use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 
 const STEPS: usize = 32;
+const FIRST_HOST: u64 = 1;
 /// Number of requests, or of kinds of messages, in one step.
 const BURST_SIZE: usize = 4;
 /// Number of steps without any leader after which a seed ends early.
@@ -28,6 +29,7 @@ const LEADERLESS_STEPS_MAX: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
+    /// Sends a request that changes the members or the metadata.
     Request,
     /// Sends a request about join tokens.
     Enroll,
@@ -55,9 +57,13 @@ enum RestartChange {
     Peers,
     /// A binary with another state machine or other versions is installed.
     Binary,
+    /// The disk is emptied.
     Wipe,
+    /// The disk is emptied, and records that its state was damaged.
     Damage,
+    /// The operator recovers the node as the only member.
     Recover,
+    /// The operator backs the node up, and restores it.
     Restore,
 }
 
@@ -85,7 +91,7 @@ struct Operator<'a> {
     fleet: &'a mut Fleet,
     /// What the operator means to install on each host.
     template: Installation,
-    /// Percentage of the settings that differ from the template.
+    /// The chance, in percent, that the operator gets a setting wrong.
     mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
     tokens: TokenRequester,
@@ -95,6 +101,7 @@ struct Operator<'a> {
 pub(super) fn operate(fleet: &mut Fleet) {
     let mut actions = vec![Action::Request, Action::Join, Action::Restart(RestartChange::Nothing)];
     for (action, weight) in ACTIONS {
+        // The seed includes the action with a chance of one in this many.
         let one_in = if matches!(action, Action::Request | Action::Enroll) { 2 } else { 3 };
         if fleet.rng.chance(1, one_in) {
             actions.extend(vec![action; weight]);
@@ -110,16 +117,18 @@ pub(super) fn operate(fleet: &mut Fleet) {
         tokens: TokenRequester::default(),
     };
     let voter_count = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
+    // Sometimes, the name of the first host is misdirected from the start.
     if operator.fleet.rng.chance(1, 3 * voter_count) {
         let resolved_host = operator.fleet.random_host();
-        operator.fleet.dns.insert(address(1), resolved_host);
+        operator.fleet.dns.insert(address(FIRST_HOST), resolved_host);
     }
-    operator.bootstrap(1, voter_count);
+    operator.bootstrap(FIRST_HOST, voter_count);
     let joiner_count = operator.fleet.rng.below(3);
     for host in voter_count + 1..=voter_count + joiner_count {
-        operator.install_new_node(host, operator.next_id(), [address(1)].into());
+        operator.install_new_node(host, operator.next_id(), [address(FIRST_HOST)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
+        // A second cluster runs on the last two hosts. Changed peers can make the clusters meet.
         operator.bootstrap(HOSTS - 1, HOSTS);
         actions.push(Action::Restart(RestartChange::Peers));
     }
@@ -150,6 +159,7 @@ impl Operator<'_> {
     fn act(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
         let installed_hosts: Vec<u64> = fleet.installations.keys().copied().collect();
+        // Faults and restarts hit `host`. Requests and messages go to `contact_host`, which usually has a leader.
         let mut host = fleet.random_host();
         if !installed_hosts.contains(&host) {
             host = fleet.pick(&installed_hosts);
@@ -171,6 +181,7 @@ impl Operator<'_> {
             return;
         }
         fleet.print_event(host, format_args!("{action:?}"));
+        // Without a spare host, a request takes the place of a join or a bootstrap.
         match (action, spare_host) {
             (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => {
                 requests::send(fleet, contact_host)
@@ -192,6 +203,7 @@ impl Operator<'_> {
                 self.restart(host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
+                // The clock jumps, while no process takes a turn.
                 fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
             }
             (Action::Kill, _) => fleet.stop(host),
@@ -257,7 +269,8 @@ impl Operator<'_> {
         let makes_mistake = self.sample_mistake();
         let fleet = &mut *self.fleet;
         let mut installation = fleet.installations[&host].clone();
-        // Without a lineage, the operator has to keep two clusters with the same initial voters apart.
+        // Only a node with a lineage is recovered or restored. Without one, the nodes cannot tell two clusters with the same
+        // initial voters apart, so the operator must keep them from meeting.
         let has_lineage =
             fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
         match change {
@@ -335,6 +348,7 @@ fn random_template(fleet: &mut Fleet) -> Installation {
     }
 }
 
+/// Draws the name and the supported versions of a binary's state machine.
 fn random_rules(fleet: &mut Fleet) -> Rules {
     match fleet.pick(&[None, Some("other"), Some("journal"), Some("journal"), Some("journal")]) {
         None => Rules::default(),

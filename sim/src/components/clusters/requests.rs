@@ -32,8 +32,12 @@ pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
 
 fn random_request(fleet: &mut Fleet, host: u64) -> Request {
     let node = fleet.random_node();
-    let highest_id =
-        fleet.installations.values().map(|host| host.config.id.value()).max().unwrap_or_default();
+    let highest_id = fleet
+        .installations
+        .values()
+        .map(|installation| installation.config.id.value())
+        .max()
+        .unwrap_or_default();
     let unused_id = NodeId::new(highest_id + 1).expect("not zero");
     let command = match fleet.rng.below(12) {
         0..=3 => {

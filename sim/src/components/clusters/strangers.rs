@@ -21,12 +21,16 @@ const FIRST_STRANGER_ID: u64 = 1000;
 /// Number of senders in a flood, which is more than a node remembers.
 const FLOOD_SENDERS: u64 = 66;
 /// Maximum number of links of a node: one for each temporary peer, and one for each host.
-const LINKS_MAX: usize = 32 + 6;
+const LINKS_MAX: usize = TEMPORARY_PEERS_MAX + HOST_COUNT;
+const TEMPORARY_PEERS_MAX: usize = 32;
+const HOST_COUNT: usize = 6;
+/// Number of variants of the library's private `Origin` of a lineage: bootstrap, recovery and restore.
+const ORIGIN_VARIANTS: u64 = 3;
 
 /// A lineage that no cluster of the fleet has.
 const UNRELATED_LINEAGE: &str = "00000000beef.0.0";
 
-// The tags of the private messages.
+// The tag of a control entry, and those of the private messages that it can carry.
 const CONTROL: u32 = 6;
 const OLDER_CLUSTER: u32 = 11;
 const HELLO: u32 = 65;
@@ -109,16 +113,17 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
     };
     let answer = Message::Formation(formation::Message::Answer { standing: formation_state, names: None });
     fleet.inject(host, from, answer);
-    let state = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
-    let state_before = state(fleet);
+    let refusal_and_indexes = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
+    let state_before = refusal_and_indexes(fleet);
     fleet.inject(host, from, follow_up);
     assert_eq!(
-        state(fleet),
+        refusal_and_indexes(fleet),
         state_before,
         "a node of another cluster changes neither the verdict nor the log"
     );
 }
 
+/// Draws a message for the node on `host`. Returns `None` if this kind cannot be checked in the node's present state.
 fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind) -> Option<Message> {
     let node = fleet.node(host);
     let to = node.id();
@@ -144,7 +149,7 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
         MessageKind::Lineage => {
             lineages.retain(|lineage| Some(*lineage) != own_lineage);
             let lineage = fleet.pick(&lineages);
-            let origin = fleet.rng.below(3);
+            let origin = fleet.rng.below(ORIGIN_VARIANTS);
             let initial_voters = fleet.pick(&[None, initial_voters]);
             let is_answer = false;
             let knows_recipient = true;
@@ -154,7 +159,7 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
                 &(lineage, origin, initial_voters, address, dialed_address, is_answer, knows_recipient),
             )
         }
-        // Only a leader knows all members.
+        // Only a leader knows all members, and can therefore tell that the sender is none.
         MessageKind::Heartbeat if !is_leader => return None,
         MessageKind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
@@ -183,7 +188,7 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
     })
 }
 
-/// Encodes a message that [`Message`] has no variant for.
+/// Encodes a message that [`Message`] has no variant for. It travels as a control entry in a forwarded reply.
 fn extension_message(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
     let content = codec::encode(&(CONTROL, ClusterTime::default(), tag, fields));
     let reply = Reply::Entries(vec![Entry::of_command(Position::default(), content)]);

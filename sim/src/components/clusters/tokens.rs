@@ -103,6 +103,7 @@ impl TokenRequester {
 
 fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
     let node = fleet.random_node().value();
+    // Most joining nodes have the same public key.
     let key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
     let replaces = fleet.pick(&[None, Some(node), Some(node)]);
     let joiner = JoiningNode { token: TOKEN_KEY, key, address: address(joiner_host).to_string(), replaces };
@@ -134,6 +135,7 @@ fn send_request(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Respo
     let is_valid = match request {
         Request::Uncertified => true,
         _ if level < TOKENS_LEVEL => false,
+        // An admission is valid only as a request of its own, not as a plain change.
         Request::Change(Change::Admit(..)) => false,
         Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
         Request::Admit(_) => level < PROOF_LEVEL,

@@ -24,11 +24,17 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::{below, pick};
 
+/// Length of the header of a backup file.
 const HEADER_BYTES: usize = 12;
 /// Position of the format's number in the header.
 const FORMAT_OFFSET: usize = 8;
 const CHUNK_HEADER_BYTES: usize = 16;
 const RESTORE_TIME: WallSeconds = WallSeconds(200_000_000);
+
+/// The node that has written the backup.
+const AUTHOR: u64 = 1;
+const OTHER_MEMBER: u64 = 2;
+const NON_MEMBER: u64 = 3;
 
 /// A chunk of a backup, with the encoding of the library's private type.
 #[derive(serde::Deserialize, serde::Serialize)]
@@ -76,7 +82,7 @@ impl Corruption {
     ];
 }
 
-/// Backs up the store that `open` returns. The error is that of reading it.
+/// Backs up the store that `open` returns, and checks several restores. Fails only if the store cannot be opened or read.
 pub(super) fn back_up_and_restore<S: Storage>(
     run: &mut Run,
     open: impl Fn() -> Result<S, StorageError>,
@@ -110,18 +116,18 @@ pub(super) fn back_up_and_restore<S: Storage>(
 }
 
 fn open_store(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
-    SegmentStorage::resume_sized(folder, owner, 0, SEGMENT_BYTES, |_| {})
+    let salt = 0;
+    SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_progress| {})
 }
 
 fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
     let corruption = *pick(&mut run.rng, &Corruption::ALL);
     let is_cluster_backup = run.rng.chance(1, 4);
     let file = corrupted_copy(&mut run.rng, intact_backup, corruption, is_cluster_backup);
-    let node = *pick(&mut run.rng, &[1, 1, 1, 1, 2, 3]);
+    let node = *pick(&mut run.rng, &[AUTHOR, AUTHOR, AUTHOR, AUTHOR, OTHER_MEMBER, NON_MEMBER]);
     let cluster =
         if run.rng.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
-    // Node 1 has written the backup. Node 2 is another member, and node 3 is no member.
-    let is_eligible_node = node == 1 || (node == 2 && is_cluster_backup);
+    let is_eligible_node = node == AUTHOR || (node == OTHER_MEMBER && is_cluster_backup);
     let may_restore = cluster == owner().cluster && is_eligible_node;
     let target_owner = Owner { cluster, node: NodeId::new(node).expect("not 0") };
     run.print_event(format_args!(
@@ -150,7 +156,8 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
         "a restore returns {result:?}"
     );
     if !is_vacant {
-        assert_eq!(disk.pending(), 0, "a restore changes a used directory");
+        let change_count = disk.pending();
+        assert_eq!(change_count, 0, "a restore changes a used directory");
         return run.marks.add(Mark::DirectoryRefused, 1);
     }
     assert_eq!(
@@ -238,6 +245,7 @@ fn corrupted_copy(
     if is_cluster_backup {
         let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };
         let Head { snapshot, entries, .. } = (**head).clone();
+        // Turn the backup of a node into that of a cluster: two chunks go in front, and one before the end.
         chunks.splice(..0, [Chunk::OfCluster, Chunk::Snapshot(snapshot.state)]);
         assert!(entries.is_empty(), "the last snapshot covers all entries");
         chunks.insert(chunks.len() - 1, Chunk::Copied(Vec::new(), Vec::new()));
@@ -245,8 +253,8 @@ fn corrupted_copy(
     if corruption == Corruption::ChunkMissing {
         chunks.remove(below(rng, chunks.len()));
     }
-    // The checksums begin with the number of the format, minus one.
     let mut file = header.to_vec();
+    // Each checksum is the seed of the next. The first seed is the number of the format, minus one.
     let mut checksum = u64::from(header[FORMAT_OFFSET] - 1);
     for body in chunks.iter().map(codec::encode) {
         checksum = xxh3_64_with_seed(&body, checksum);
@@ -268,6 +276,7 @@ fn corrupted_copy(
 /// Empties a batch, swaps two changes, or removes a change.
 fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
     let other_position = below(rng, changes.len());
+    // Half of the forgeries hit one of the first two changes.
     let position = if rng.chance(1, 2) { other_position.min(1) } else { below(rng, changes.len()) };
     match (rng.below(3), &mut changes[position].what) {
         (0, What::Append(batch)) => batch.count = 0,

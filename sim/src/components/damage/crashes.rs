@@ -4,7 +4,7 @@
 
 use rivven_cluster::driver::{ReadOnly, Storage, StorageError};
 
-use super::history::History;
+use super::history::{Appends, History};
 use super::layout;
 use super::offline::resume;
 use super::run::Run;
@@ -56,7 +56,9 @@ fn crash_at_each_point(
         copy.settle();
         match *operation {
             Operation::Advance => history.advance(&mut store)?,
-            Operation::Append { bytes } => history.append(&mut store, 1, bytes)?,
+            Operation::Append { bytes } => {
+                history.append(&mut store, Appends { count: 1, bytes_each: bytes })?
+            }
             Operation::InstallSnapshot => history.install_snapshot(&mut store, 0)?,
             Operation::Compact => {
                 store.tidy()?;

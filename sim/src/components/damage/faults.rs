@@ -42,6 +42,7 @@ pub(super) enum Fault {
     Header,
     /// Any bit of a file flips.
     Bit,
+    /// Up to 8 KiB are zeroed.
     Zeros,
     /// Bytes from elsewhere in the same file overwrite a range.
     Misdirected,
@@ -51,7 +52,9 @@ pub(super) enum Fault {
     Swapped,
     /// A sector becomes unreadable.
     Sector,
+    /// The file is truncated.
     Shortened,
+    /// The file is deleted.
     Missing,
 }
 
@@ -101,7 +104,9 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Checks that the damage explains the error of an operation that may report damage of this severity.
+    /// Checks that the damage explains an error.
+    ///
+    /// An error that reports damage needs at least `severity`. Any other error needs [`Severity::Files`].
     pub(super) fn assert_explains(&self, error: &StorageError, severity: Severity) {
         let is_foreign = error.needs_correction() && self.kinds.contains(&Fault::Foreign);
         let is_damage = is_foreign || matches!(error, StorageError::Damaged { .. });
@@ -113,7 +118,7 @@ impl Faults {
         );
     }
 
-    /// Damages a file. It spares the `newest_segment` segment from `last_write_offset` on, because damage to the last write looks like a crash.
+    /// Damages a file. It spares `newest_segment` from `last_write_offset` on, because damage to the last write looks like a crash.
     pub(super) fn inflict(
         &mut self,
         run: &mut Run,
@@ -162,6 +167,7 @@ impl Faults {
         }
         disk.settle();
         run.print_event(format_args!("{fault:?} at byte {offset} of {name}"));
+        // A damaged checkpoint excuses no error.
         if name != "checkpoint" {
             self.record_fault(name, fault);
         }
@@ -173,6 +179,7 @@ impl Faults {
         let is_in_payloads =
             file_faults.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::Payload));
         let combined_severity = match file_faults[..] {
+            // The store can correct such a fault only if it is the only one in its file.
             [Fault::PayloadBit | Fault::HeaderByte] => Severity::Harmless,
             _ if is_in_payloads && !self.lacks_seals => Severity::Records,
             _ => Severity::Store,
@@ -205,7 +212,7 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
         (Fault::Foreign | Fault::Swapped, _) => 0,
         (Fault::Header, Some(record)) => record.start,
         (_, Some(record)) => record.start + below(rng, record.len()),
-        // The shift moves half of these faults near the start of the file.
+        // The shift moves half of these faults into the first 256th of the file.
         (_, None) => below(rng, bytes.len().max(1)) >> *pick(rng, &[0, 8]),
     };
     Some((name, offset))

@@ -22,6 +22,14 @@ pub(super) const QUIET_PARTITION: PartitionId = PartitionId { topic: TopicId::ne
 /// Batches in the order of their partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
 
+/// The batches that [`History::append`] writes.
+#[derive(Clone, Copy)]
+pub(super) struct Appends {
+    pub(super) count: u64,
+    /// Approximate size of each batch.
+    pub(super) bytes_each: usize,
+}
+
 #[derive(Clone)]
 pub(super) struct History {
     /// Generates the writes, and models the state that they lead to.
@@ -66,6 +74,7 @@ impl History {
                 self.appended_batches
                     .insert((change.partition, self.epoch, appended.first), appended.clone());
             } else {
+                // After any other change, such as a truncation, offsets may be reused.
                 self.epoch = self.epoch.next();
             }
         }
@@ -75,17 +84,14 @@ impl History {
         carry_out(store, &step)
     }
 
-    /// Appends `count` batches of about `bytes` each to the quiet partition.
-    pub(super) fn append(
-        &mut self,
-        store: &mut impl Storage,
-        count: u64,
-        bytes: usize,
-    ) -> Result<(), StorageError> {
+    /// Appends batches to the quiet partition, in one write.
+    pub(super) fn append(&mut self, store: &mut impl Storage, appends: Appends) -> Result<(), StorageError> {
+        let Appends { count, bytes_each } = appends;
         let end = self.life.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
         let change = |number| {
             let first = end.plus(number);
-            let value = first.value().to_le_bytes().repeat(bytes / 8).into();
+            // The value repeats the offset, so that each batch is distinctive.
+            let value = first.value().to_le_bytes().repeat(bytes_each / size_of::<u64>()).into();
             let records = records::encode(&[Record { key: None, value }]);
             let batch =
                 Batch { first, epoch: self.epoch, count: 1, stamp: None, time: WallSeconds(1), records };
@@ -143,7 +149,7 @@ impl History {
         live_batches
     }
 
-    /// Returns the batches of a range as an intact replica has them, which has not truncated any.
+    /// Returns the batches of a range as their leader wrote them, even if this node has truncated one in the middle.
     pub(super) fn intact_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
         let stored_batches = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
         stored_batches

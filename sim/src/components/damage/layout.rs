@@ -65,7 +65,7 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
 
 /// Rewrites an intact log as a release without seals would have written it.
 pub(super) fn remove_seals(disk: &SimFolder) {
-    // A seal is encoded as the high watermark of a reserved partition of topic 0. With topic 1, it has no effect.
+    // A seal is encoded as the high watermark of partition `u32::MAX` of topic 0, so its encoding begins with these bytes.
     let seal = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
     let mut previous_checksum = [0; 4];
     for name in file_names(disk, "log-") {
@@ -75,6 +75,7 @@ pub(super) fn remove_seals(disk: &SimFolder) {
             let offset = to_u64(record.start).to_le_bytes();
             let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
             if let Some(seal_offset) = body.windows(seal.len()).position(|window| window == seal) {
+                // With topic 1 instead of 0, the change is no seal and has no effect.
                 body[seal_offset] = 1;
             }
             header[PREVIOUS_CHECKSUM].copy_from_slice(&previous_checksum);

@@ -20,9 +20,11 @@ use crate::kit::runtime::choice::below;
 
 /// The prefix of the names of a store that is not quarantined.
 pub(super) const NO_PREFIX: &str = "";
+/// The salt of any segment that is created here. Its value does not matter.
+const SALT: u64 = 0;
 
 pub(super) fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
-    SegmentStorage::resume_sized(folder, &owner(), 0, SEGMENT_BYTES, |_| {})
+    SegmentStorage::resume_sized(folder, &owner(), SALT, SEGMENT_BYTES, |_progress| {})
 }
 
 /// Runs a drawn tool on a copy of the directory.
@@ -44,7 +46,7 @@ pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
 }
 
 fn replay_fully(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
-    let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), 0)?.recover()?;
+    let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), SALT)?.recover()?;
     assert!(recovered == run.history.life.durable, "a full replay finds another state");
     Ok(())
 }
@@ -103,6 +105,7 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
     };
     for (partition, batch) in &read_batches {
         let original = &run.history.appended_batches[&(*partition, batch.epoch, batch.first)];
+        // A truncation may have lowered the count of a batch.
         assert!(Batch { count: original.count, ..batch.clone() } == *original, "a salvage invents a batch");
     }
     for [(partition, batch), (next_partition, next_batch)] in read_batches.array_windows() {
@@ -131,6 +134,7 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
         assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
         assert_eq!(is_being_quarantined(&disk.attach()), was_begun, "a failed quarantine changes the marker");
     }
+    // The first quarantine prefixes the names with `damaged.1.`, and a second one would use `damaged.2.`.
     let segment_names =
         [layout::file_names(disk, "log-"), layout::file_names(disk, "damaged.1.log-")].concat();
     match open_or_quarantine(&disk.attach(), resume) {

@@ -11,7 +11,7 @@ use rivven_cluster::rng::Stream;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::backups;
-use super::history::QUIET_PARTITION;
+use super::history::{Appends, QUIET_PARTITION};
 use super::marks::Mark;
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::block_device::Device;
@@ -43,7 +43,8 @@ pub(super) fn simulate(run: &mut Run) {
     match run.rng.below(6) {
         0 => check_repair(run, &device, &mut store).expect("only one batch is damaged"),
         1 => {
-            run.history.install_snapshot(&mut store, 0).expect("the disk is intact");
+            let state_bytes = 0;
+            run.history.install_snapshot(&mut store, state_bytes).expect("the disk is intact");
             drop(store);
             backups::back_up_and_restore(run, || open(&device, &owner())).expect("the disk is intact");
         }
@@ -70,6 +71,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     };
     let start = run.history.life.records.get(partition).expect("the batch is live").start();
     if run.rng.chance(1, 2) {
+        // The log is truncated after the first live record of the batch.
         let logs = vec![Change { partition, what: What::Truncate(batch.first.max(start).plus(1)) }];
         run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
     }
@@ -77,13 +79,14 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     device.settle();
     let image = device.image();
     let bytes = image.copy(0..image.len());
+    // Invert the first byte of each copy of the batch on the device.
     for (offset, _) in
         bytes.windows(batch.records.len()).enumerate().filter(|(_, window)| **window == batch.records)
     {
         StorageBackend::write(device, to_u64(offset), &[!bytes[offset]]).expect("the disk is writable");
     }
     // The store reads the damaged page only after other data has displaced it from the cache.
-    run.history.append(store, 400, 30_000)?;
+    run.history.append(store, Appends { count: 400, bytes_each: 30_000 })?;
     let end = run.history.life.records.get(QUIET_PARTITION).expect("it was just written").end();
     store.read(&Read {
         partition: QUIET_PARTITION,
@@ -128,6 +131,7 @@ fn start_on_damaged_copy(run: &mut Run, device: &Device) {
 fn damage(rng: &mut Stream, device: &Device) -> Result<(), redb::Error> {
     let database = redb::Builder::new().create_with_backend(device.attach())?;
     let transaction = database.begin_write()?;
+    // The type argument is the key of the table.
     match rng.below(5) {
         0 => damage_row::<u64>(rng, &transaction, "log", Removal::Forbidden)?,
         1 => damage_row::<(u64, u64, u64)>(rng, &transaction, "snapshots", Removal::Allowed)?,

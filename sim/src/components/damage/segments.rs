@@ -5,6 +5,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::faults::{Fault, Faults, Severity};
+use super::history::Appends;
 use super::marks::Mark;
 use super::run::Run;
 use super::{crashes, layout, offline, probes};
@@ -18,6 +19,9 @@ const PROCESS_COUNT: u64 = 6;
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
 const SCRUB_PASSES: usize = 5;
+
+/// Size of the application state in a snapshot whose content does not matter.
+const EMPTY_STATE_BYTES: usize = 0;
 
 type Store = SegmentStorage<SimFolder>;
 
@@ -84,15 +88,16 @@ impl Node<'_> {
         for _ in 0..step_count {
             self.run.history.advance(&mut store)?;
             if self.run.rng.chance(1, 5) {
-                self.run.history.append(&mut store, 2, 600)?;
+                self.run.history.append(&mut store, Appends { count: 2, bytes_each: 600 })?;
             }
             self.make_durable();
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
+            // The snapshot and the batches are large, so that the store needs several steps for them.
             self.run.history.install_snapshot(&mut store, 17 * 1024 * 1024)?;
             self.finish_scrub_pass(&mut store)?;
-            self.run.history.install_snapshot(&mut store, 0)?;
-            self.run.history.append(&mut store, 4, 300 * 1024)?;
+            self.run.history.install_snapshot(&mut store, EMPTY_STATE_BYTES)?;
+            self.run.history.append(&mut store, Appends { count: 4, bytes_each: 300 * 1024 })?;
         }
         self.make_durable();
         if self.faults.lacks_seals {
@@ -127,6 +132,7 @@ impl Node<'_> {
         let recovered = store.recover().expect("the store is open");
         self.run.history.check_start(&recovered);
         self.make_durable();
+        // The new process knows nothing of a snapshot that the previous one saved without using it.
         self.run.history.life.take_saved();
         self.run.marks.add(Mark::StartedWithDamage, recovered.logs.damage().is_some().into());
         Some(store)
@@ -139,7 +145,7 @@ impl Node<'_> {
             self.run.print_event(format_args!(
                 "a batch is too large for the empty segment that a crash has left"
             ));
-            self.run.history.append(store, 1, newest_content.len())?;
+            self.run.history.append(store, Appends { count: 1, bytes_each: newest_content.len() })?;
         }
         for _ in 0..self.run.rng.below(40) {
             self.make_durable();
@@ -156,9 +162,10 @@ impl Node<'_> {
                 25 => self.heal(store)?,
                 26 => self.scrub_unreadable_disk(store),
                 27 if self.run.rng.chance(1, 4) => store.verify_at_next_start(),
+                // Roll 27 ends up here if its guard has failed.
                 27 | 28 => {
-                    let bytes = 64 << self.run.rng.below(8);
-                    self.run.history.append(store, 1, bytes)?;
+                    let bytes_each = 64 << self.run.rng.below(8);
+                    self.run.history.append(store, Appends { count: 1, bytes_each })?;
                 }
                 _ => self.run.history.advance(store)?,
             }
@@ -176,12 +183,13 @@ impl Node<'_> {
 
     fn fill_disk(&mut self) {
         self.run.print_event(format_args!("the disk fills up"));
-        self.disk.limit(Some(*pick(&mut self.run.rng, &[0, 0, 6000])));
+        let free_bytes = *pick(&mut self.run.rng, &[0, 0, 6000]);
+        self.disk.limit(Some(free_bytes));
     }
 
     fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let content_before = self.disk.content(&self.newest_segment()).unwrap_or_default();
-        // Only a later write proves that a damaged one was not torn.
+        // Damage to the last write looks like a torn write, so an empty write follows those that may be damaged.
         store.write(&WriteBatch::default())?;
         self.disk.settle();
         let name = self.newest_segment();
@@ -189,7 +197,7 @@ impl Node<'_> {
         let unchanged_bytes = content_before
             .iter()
             .zip(&content_after)
-            .take_while(|(content_before, content_after)| content_before == content_after)
+            .take_while(|(byte_before, byte_after)| byte_before == byte_after)
             .count();
         let last_write_offset = unchanged_bytes - unchanged_bytes % layout::RECORD_ALIGNMENT;
         self.faults.inflict(self.run, &self.disk, &name, last_write_offset);
@@ -204,7 +212,7 @@ impl Node<'_> {
         }
     }
 
-    /// Offers a batch that may be intact, deleted or replaced, as a late reply of another replica does.
+    /// Offers the store a repair with a batch that may be intact, deleted or replaced, as a late reply of another replica does.
     fn offer_any_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let appended_batches = &self.run.history.appended_batches;
         let chosen = appended_batches.iter().nth(below(&mut self.run.rng, appended_batches.len().max(1)));
@@ -288,6 +296,7 @@ impl Node<'_> {
         self.disk.limit(None);
         for _ in 0..SCRUB_PASSES {
             self.finish_scrub_pass(store)?;
+            // Compact until no work remains.
             while store.tidy()? {}
             self.make_durable();
         }
@@ -302,7 +311,7 @@ impl Node<'_> {
     }
 
     fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        self.run.history.install_snapshot(store, 0)?;
+        self.run.history.install_snapshot(store, EMPTY_STATE_BYTES)?;
         self.make_durable();
         self.damage(store)?;
         offline::back_up(self.run, &self.disk, &self.faults);

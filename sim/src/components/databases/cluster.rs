@@ -49,9 +49,9 @@ pub(super) struct Cluster {
     pub(super) step_during_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) slow_reader: Option<NodeId>,
-    /// An earlier disk of some node.
+    /// An earlier disk of some node, with which a fault can replace a database.
     pub(super) stale_disk: Disk,
-    /// Earlier messages of transfers, by the `length` of their parcels, which encodes their kind.
+    /// The payloads of earlier messages of transfers, which faults replay. The `length` of a parcel encodes its kind.
     payloads_by_kind: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
     served_indexes: SortedMap<NodeId, LogIndex>,
@@ -79,7 +79,9 @@ impl Cluster {
     pub(super) fn bootstrap(&mut self) {
         self.hosts = Host::random_hosts(&mut self.rng).map(|host| (host.id, host)).into();
         self.heal();
-        self.write(40, 1000);
+        let command_count = 40;
+        let bytes_max = 1000;
+        self.write(command_count, bytes_max);
         self.run_for_millis(3000);
         self.heal();
     }
@@ -99,6 +101,7 @@ impl Cluster {
             disk.is_unreadable = false;
             last_index = last_index.max(disk.committed.rows.summary().index);
         }
+        // All hosts share one history.
         let history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
         for _ in 0..HEALING_SECONDS {
             for id in three_node_ids() {
@@ -110,8 +113,13 @@ impl Cluster {
                 Some(index) if self.served_indexes.values().all(|served_index| *served_index >= index) => {
                     return;
                 }
+                // A new write was applied, but some node does not serve it yet.
                 Some(_) => {}
-                None => self.write(1, 10),
+                None => {
+                    let command_count = 1;
+                    let bytes_max = 10;
+                    self.write(command_count, bytes_max);
+                }
             }
             self.run_for(Duration::from_secs(1));
         }
@@ -159,6 +167,7 @@ impl Cluster {
         self.hosts.get_mut(&id).expect("one of the three")
     }
 
+    /// Proposes `count` random commands to each leader.
     pub(super) fn write(&mut self, count: u64, bytes_max: u64) {
         for id in self.processes.leaders() {
             for number in 0..count {
@@ -171,7 +180,8 @@ impl Cluster {
     }
 
     pub(super) fn query(&mut self, id: NodeId) {
-        self.send_request(id, 0, Request::QueryStale { query: "chain".into() });
+        let delay_millis = 0;
+        self.send_request(id, delay_millis, Request::QueryStale { query: "chain".into() });
     }
 
     fn send_request(&mut self, id: NodeId, delay_millis: u64, request: Request) {
@@ -242,6 +252,7 @@ impl Cluster {
         {
             let earlier_payloads = self.payloads_by_kind.entry(parcel.length).or_default();
             earlier_payloads.push(bytes.clone());
+            // A replay uses one of the last 4 or the last 200 payloads of this kind.
             let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
             if self.rng.chance(self.fault_percent, 100) {
                 match self.rng.below(8) {
@@ -254,6 +265,7 @@ impl Cluster {
                         let duplicate = NodeInput::message(from, message.clone().into());
                         self.schedule(to, delay_millis, Work::Input(duplicate));
                     }
+                    // An earlier payload is replayed.
                     _ => *bytes = pick(&mut self.rng, &earlier_payloads[replay_start..]).clone(),
                 }
             }
@@ -267,8 +279,14 @@ impl Cluster {
         else {
             return;
         };
-        let chain = lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
-        assert_eq!(*answer, codec::encode(&Some(chain)), "node {id} has wrong rows at index {index}");
+        // The hash chain is 0 before the first change.
+        let expected_chain =
+            lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
+        assert_eq!(
+            *answer,
+            codec::encode(&Some(expected_chain)),
+            "node {id} has wrong rows at index {index}"
+        );
         if matches!(reply, Reply::Answer { .. })
             && let Some(served_index) = self.served_indexes.get_mut(&id)
         {
@@ -310,7 +328,8 @@ impl Driver for Cluster {
         match output {
             NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
             NodeOutput::Job(job) => {
-                let is_stalled = self.step_during_read.is_some() && self.rng.chance(1, 4000);
+                let are_faults_enabled = self.step_during_read.is_some();
+                let is_stalled = are_faults_enabled && self.rng.chance(1, 4000);
                 let delay_millis = if is_stalled { STALL_MILLIS } else { self.rng.between(1, 11) };
                 self.schedule(id, delay_millis, Work::Job(job));
             }
@@ -326,16 +345,17 @@ impl Driver for Cluster {
     }
 
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
-        // A receiver measures its old rows under the lock of its database. A slow read there would deadlock this thread.
-        let may_lock = self.processes.node(id).lacks_state();
+        // A node that lacks its state measures its old rows under the lock of its database. A slow read there would deadlock this thread.
+        let may_hold_lock = self.processes.node(id).lacks_state();
         let Some(step) = self.step_during_read else { return job.run() };
-        if let Some(observed) = job.observe()
-            && observed.uses_copy()
+        // A job on a frozen copy of the state sometimes fails.
+        if let Some(background_job) = job.observe()
+            && background_job.uses_copy()
             && self.rng.chance(1, 200)
         {
-            return observed.failed().into();
+            return background_job.failed().into();
         }
         let is_slow = self.rng.chance(1, 30);
-        if is_slow && !may_lock { self.run_slowly(id, job, step) } else { job.run() }
+        if is_slow && !may_hold_lock { self.run_slowly(id, job, step) } else { job.run() }
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::Rows;
 
-/// The file in which a copy arrives.
+/// The *spool*: the file in which a copy of another node's database arrives.
 pub(super) const SPOOL_FILE: &str = "state.copy";
 
 /// The contents of a database.
@@ -19,7 +19,7 @@ pub(super) const SPOOL_FILE: &str = "state.copy";
 pub(super) struct Tables {
     pub(super) rows: Rows,
     pub(super) journal: SortedMap<u64, Bytes>,
-    /// Unused bytes in its file.
+    /// Unused bytes in the file of the database.
     pub(super) padding_bytes: usize,
 }
 
@@ -42,10 +42,11 @@ pub(super) struct State {
     /// The tables that survive a power loss.
     synced: Arc<Tables>,
     pub(super) files: SortedMap<String, File>,
+    /// Size of the disk in bytes. `None` if it is unlimited.
     pub(super) capacity: Option<usize>,
-    /// Number of changes until the process ends.
+    /// Number of changes that succeed before the process crashes. `None` if no crash is planned.
     pub(super) changes_until_crash: Option<u64>,
-    /// Number of changes until the process ends, counted from the first read of the spool.
+    /// Like `changes_until_crash`, but counted from the first read of the spool.
     pub(super) install_changes_until_crash: Option<u64>,
     /// Whether the spool was read, which means that a copy is being installed.
     pub(super) has_read_spool: bool,
@@ -69,6 +70,7 @@ impl State {
         self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
+    /// Replaces the tables durably, without counting a change.
     pub(super) fn replace(&mut self, tables: Tables) {
         self.committed = Arc::new(tables);
         self.synced = Arc::clone(&self.committed);
@@ -84,7 +86,7 @@ impl State {
         Ok(())
     }
 
-    /// Counts a change, unless the process has ended or its growth does not fit.
+    /// Counts a change toward a planned crash. Fails if the crash is due, or if the disk cannot grow by `growth_bytes`.
     pub(super) fn count_change(&mut self, growth_bytes: usize) -> io::Result<()> {
         if self.changes_until_crash == Some(0) || growth_bytes > self.free_bytes() {
             self.has_failed = true;
@@ -201,7 +203,9 @@ impl FileBytes for OpenFile {
         let mut state = self.disk.state();
         if self.name == SPOOL_FILE {
             state.has_read_spool = true;
-            state.changes_until_crash = state.changes_until_crash.or(state.install_changes_until_crash);
+            if state.changes_until_crash.is_none() {
+                state.changes_until_crash = state.install_changes_until_crash;
+            }
         }
         buffer.copy_from_slice(&state.file(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
         Ok(())

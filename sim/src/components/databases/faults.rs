@@ -22,13 +22,18 @@ const HEADER_RECORD: u64 = 0;
 enum Step {
     Write,
     Query,
+    /// A node is cut off while the others write.
     Isolate,
+    /// All disks become readable and unlimited again.
     Repair,
     Crash,
+    /// The node crashes while it installs the next copy that it receives.
     CrashInInstall,
     LimitSpace,
+    /// The rate of faults in the messages of transfers changes.
     DisturbTransfers,
     FailReads,
+    /// The file in which a copy arrives is corrupted.
     DamageSpool,
     DamageDatabase,
     Upgrade,
@@ -102,7 +107,9 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Isolate => {
             host.is_isolated = true;
             for _ in 0..2 {
-                cluster.write(16, 1500);
+                let count = 16;
+                let bytes_max = 1500;
+                cluster.write(count, bytes_max);
                 cluster.run_for_millis(1200);
             }
             cluster.host(id).is_isolated = false;
@@ -154,7 +161,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
 }
 
 fn damage_first_node(cluster: &mut Cluster) {
-    // The other two remain a quorum.
+    // The victim is always the same node, so that the other two remain a quorum with intact databases.
     let victim = three_node_ids()[0];
 
     cluster.crash(victim);
@@ -190,6 +197,7 @@ fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
                 expected_error = Some(DatabaseError::NotEmpty);
             }
         }
+        // The header is valid, but of an unknown format.
         1 => {
             let unknown_format = 9;
             let checksum = xxh3_64(&[unknown_format]).to_le_bytes();
@@ -206,6 +214,7 @@ fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
                 *record = Bytes::from_static(b"a corrupt record");
             }
         }
+        // An earlier database takes its place, with or without the files beside it.
         _ => {
             tables = stale_disk.tables();
             if rng.chance(1, 2) {
@@ -236,7 +245,8 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
         if index == restore_index {
             stored.restore(&snapshot).expect("it is its own");
         }
-        let context = Context::new(LogIndex::new(index), 1);
+        let feature_level = 1;
+        let context = Context::new(LogIndex::new(index), feature_level);
         let command = random_command(rng, 100);
         assert_eq!(stored.waits_for(&command), None);
         let is_applied = if index > 1 && rng.chance(1, 8) {

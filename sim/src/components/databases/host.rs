@@ -17,12 +17,15 @@ use super::table::{History, Table};
 use crate::components::driver::{self, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
+/// Disk space that a node reserves for its database.
 pub(super) const RESERVE_BYTES: usize = 16_000;
 
 #[derive(Clone)]
 pub(super) struct Host {
     pub(super) id: NodeId,
+    /// The store of the Raft log.
     pub(super) log: MemoryStorage,
+    /// The disk of the database.
     pub(super) disk: Disk,
     pub(super) history: History,
     /// The highest version that the installed binary supports.
@@ -35,6 +38,7 @@ pub(super) struct Host {
     pub(super) is_isolated: bool,
     padding_bytes: usize,
     journal_bytes: u64,
+    /// Bytes per second at which the node fetches a state.
     transfer_rate: u64,
     limits: Limits,
 }
@@ -73,7 +77,7 @@ impl Host {
         })
     }
 
-    /// Returns a copy after a crash, which affects no other host. It has enough space.
+    /// Returns an independent copy of this host as it would be after a crash, with a disk of unlimited size.
     pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
         let mut history = lock(&self.history).clone();
         // The fork may apply other commands after its commit index.

@@ -28,7 +28,7 @@ use super::table::History;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-/// Works on a [fork](Host::fork) of a host.
+/// Checks a forced recovery, a repeated one and a restore. `host` is a [fork](Host::fork), so the cluster is not affected.
 pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
         0 | 1 => return check_import(host, rng, marks),
@@ -134,13 +134,16 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     }
     let mut first_attempt = host.clone();
     match rng.below(7) {
+        // The process crashes, the disk is too small, or a write is corrupted.
         0 => first_attempt.disk.state().changes_until_crash = Some(rng.below(10)),
         1 => first_attempt.disk.state().capacity = Some(below(rng, 3 * backup.len())),
         2 => first_attempt.disk.state().corrupts_next_write = true,
+        // The database is empty, and ignores the file that it should install.
         3 => {
             first_attempt.disk.state().replace(Tables::default());
             first_attempt.disk.state().ignores_files = true;
         }
+        // There is no directory in which to spool the copy.
         4 => {
             first_attempt.has_directory = false;
             first_attempt.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
@@ -193,6 +196,7 @@ fn restore_into(
 fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     let mut previous_machine = run_alone(&mut host, KeyValue::default(), rng);
     let backup = back_up(&mut host, &mut previous_machine);
+    // The next version of the application adds the database beside the key-value store.
     host.version_max += 1;
     let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.version_max);
     host.disk.state().changes_until_crash = Some(rng.below(8));
@@ -211,11 +215,12 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let backup = back_up(&mut host, &mut previous_machine);
     if host.copy_method == CopyMethod::File {
         let previous_rows = host.disk.tables().rows;
-        let is_kept = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
-        assert!(is_kept || host.may_lack_state, "an import replaces a file that has a state");
+        let keeps_rows = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
+        assert!(keeps_rows || host.may_lack_state, "an import replaces a file that has a state");
         host.disk = Disk::default();
     }
     restore(&mut host, &backup, rng);
+    // A restore counts as a recovery.
     previous_machine.rows.update(|summary| summary.recoveries += 1);
     assert_eq!(
         recover(&mut host, rng, marks),

@@ -39,7 +39,9 @@ pub(super) struct Summary {
     pub(super) chain: u64,
     /// The version to which the rows were last raised, or 0.
     pub(super) version: u16,
+    /// Number of forced recoveries and restores.
     pub(super) recoveries: u64,
+    /// Cluster time at which the timer fires, if it is set.
     pub(super) deadline: Option<Duration>,
     /// Checksum of the other rows.
     checksum: u64,
@@ -92,6 +94,7 @@ impl Rows {
     }
 
     pub(super) fn fire_timer(&mut self, context: &Context) {
+        // The timer writes the first key that does not set it again.
         self.write(context, &[TIMED_KEY_END]);
         self.update(|summary| summary.deadline = None);
     }
@@ -114,7 +117,8 @@ impl StateMachine for InMemory {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        let feature_level = 1;
+        self.apply_in(&Context::new(index, feature_level), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {

@@ -29,13 +29,14 @@ pub(super) struct Table {
     pub(super) history: History,
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
+    /// Unused bytes that the file of the database has once a command was applied.
     pub(super) padding_bytes: usize,
     /// Counts the open views, each of which holds a clone.
     pub(super) open_views: Arc<()>,
 }
 
 impl Table {
-    /// Compares the last change with that of other nodes, and returns its answer.
+    /// Compares the hash chain with that of other nodes at the same index. Returns the encoded chain, which is a command's answer.
     fn check_history(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
         let recorded_chain = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
@@ -89,6 +90,7 @@ impl Database for Table {
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
         let rows = &mut self.transaction.rows.0;
+        // Each key is a single byte.
         assert!(rows.keys().next_back() < key.first(), "rows arrive out of order");
         rows.insert(key[0], Bytes::copy_from_slice(value));
         Ok(())
@@ -140,11 +142,13 @@ impl Database for Table {
 struct TableView {
     tables: Arc<Tables>,
     disk: Disk,
+    /// The tables encoded as a file, on first use.
     file: OnceLock<Vec<u8>>,
     _open_view: Arc<()>,
 }
 
 impl TableView {
+    /// Imitates the read of a page, which may be slow or fail.
     fn read_page(&self) -> DatabaseResult<()> {
         let on_read = self.disk.state().on_read.take();
         if let Some(run_other_threads) = on_read {

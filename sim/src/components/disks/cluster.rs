@@ -55,6 +55,7 @@ impl Cluster {
         let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
         let mut hosts = SortedMap::new();
         for number in 1..=rng.between(3, 7) {
+            // The first node holds all records of a restored topic.
             let segment_count = if number == 1 {
                 LARGE_DISK_SEGMENTS
             } else {
@@ -105,12 +106,14 @@ impl Cluster {
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
+        let salt = node.value();
         let store =
-            SegmentStorage::resume_sized(host.folder.attach(), &owner, node.value(), SEGMENT_BYTES, |_| {});
+            SegmentStorage::resume_sized(host.folder.attach(), &owner, salt, SEGMENT_BYTES, |_progress| {});
         let durable = host.store.insert(store.expect("a sound disk")).recover().expect("a sound disk");
         let seed = Seed::new(self.rng.draw());
         let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
         self.processes.start(node, machine.expect("a valid configuration"));
+        // The new process connects to its peers, which learn that the previous process is gone.
         for peer in self.nodes().into_iter().filter(|peer| *peer != node) {
             self.processes.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));

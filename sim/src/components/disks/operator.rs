@@ -131,14 +131,19 @@ fn create_topic(cluster: &mut Cluster) {
 
 /// Gives a topic the state that it has after a restore: all its records are on one node, and it wants two copies in sync.
 fn imitate_restore(cluster: &mut Cluster) {
-    let spec = spec(cluster, 1);
+    let initial_factor = 1;
+    let final_factor = 3;
+    let spec = spec(cluster, initial_factor);
     let name = spec.name.clone();
-    let assignments = vec![vec![cluster.nodes()[0]]; 6];
+    // The first node always has a large disk.
+    let first_node = cluster.nodes()[0];
+    let partition_count = 6;
+    let assignments = vec![vec![first_node]; partition_count];
     propose(cluster, Command::CreateTopic { spec, assignments });
     let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
     fill_topic(cluster, topic);
     let version = 1;
-    send_to_leader(cluster, Request::set_replication_factor(topic, version, 3));
+    send_to_leader(cluster, Request::set_replication_factor(topic, version, final_factor));
     let raise_min_in_sync = Command::ConfigureTopic {
         topic,
         version: version + 1,
@@ -148,7 +153,8 @@ fn imitate_restore(cluster: &mut Cluster) {
     };
     propose(cluster, raise_min_in_sync);
     // An empty record checks that the move blocks no write.
-    write_record(cluster, PartitionId { topic, number: 0 }, 0);
+    let value_bytes = 0;
+    write_record(cluster, PartitionId { topic, number: 0 }, value_bytes);
 }
 
 fn change_replication_factor(cluster: &mut Cluster) {
@@ -158,6 +164,8 @@ fn change_replication_factor(cluster: &mut Cluster) {
     let has_surplus = |topic: &Topic| {
         topic.partitions.iter().any(|partition| partition.replicas.len() > topic.spec.replicas.into())
     };
+    // While no partition has too many replicas, the controller has not chosen which to drop. It must not prefer the nodes that
+    // are down now.
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
         let mut down_nodes = cluster.nodes();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
@@ -236,7 +244,7 @@ fn write_record(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bo
     false
 }
 
-/// Checks that no replica has left the ISR, apart from those that a move has yet to complete.
+/// Returns whether all replicas are in the ISR, apart from those that a move is adding.
 fn has_original_isr(record: &Partition) -> bool {
     let original_replicas =
         record.reassignment.as_ref().map_or(&record.replicas, |reassignment| &reassignment.original);
@@ -253,13 +261,16 @@ fn settle(cluster: &mut Cluster) {
     while cluster.processes.now < stable_since + STABLE_TIME {
         let moves_before = cluster.checker.move_count;
         cluster.run_for(Duration::from_secs(1));
-        let recent_moves =
-            (cluster.checker.move_count != moves_before).then(|| "replicas keep moving".to_owned());
-        if let Some(work) = unfinished_work(cluster).or(recent_moves) {
+        let mut remaining_work = unfinished_work(cluster);
+        if remaining_work.is_none() && cluster.checker.move_count != moves_before {
+            remaining_work = Some("replicas keep moving".to_owned());
+        }
+        if let Some(work) = remaining_work {
             assert!(cluster.processes.now < deadline, "the cluster has not settled: {work}");
             stable_since = cluster.processes.now;
         }
     }
+    // A settled cluster can have a misplaced partition only because no disk has space for it.
     let has_unlimited_space = |_, _| true;
     let lacks_space_for_placement = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
     cluster.checker.marks.add(Mark::LeftShort, lacks_space_for_placement.into());
@@ -290,7 +301,7 @@ fn unfinished_work(cluster: &Cluster) -> Option<String> {
     misplacement(metadata, &|id, node| has_space(cluster, id, node))
 }
 
-/// Checks that a partition clearly fits on a node, beside the records that it has.
+/// Returns whether a partition clearly fits on a node beside the node's other partitions, with a margin of 50%.
 fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
     let produced_bytes = |id| cluster.checker.produced_bytes.get(&id).copied().unwrap_or(0);
     let record_bytes =

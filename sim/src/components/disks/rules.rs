@@ -12,8 +12,9 @@ use crate::components::MarkCounts;
 #[derive(Default)]
 pub(super) struct Checker {
     pub(super) marks: MarkCounts,
-    /// The newest metadata of any node, and the index of its last change.
+    /// The newest metadata of any node.
     pub(super) metadata: Metadata,
+    /// Index of the last change of `metadata`.
     changed_index: LogIndex,
     /// Number of changes of any partition's replicas.
     pub(super) move_count: u64,
@@ -22,11 +23,11 @@ pub(super) struct Checker {
     /// End of the acknowledged records of each partition.
     pub(super) acknowledged_ends: SortedMap<PartitionId, Offset>,
     pub(super) full_nodes: BTreeSet<NodeId>,
-    /// Nodes whose disks only moves can fill: each was in sync when a move to it began, and no record was produced since.
+    /// Nodes whose disks only moves can fill: each had no replica to catch up when a move to it began, and no record was produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
     pub(super) long_down_nodes: BTreeSet<NodeId>,
-    /// Whether the last record is so old that the controller knows of it.
+    /// Whether enough time has passed since the last record for the controller to know of it.
     pub(super) controller_knows_all_records: bool,
 }
 

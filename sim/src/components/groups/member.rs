@@ -17,6 +17,15 @@ use super::{AssignedReader, Event, FAULTS_END_MILLIS, Mark, Member, World, resul
 const HAND_OVER_MILLIS: u64 = 1500;
 /// Interval at which a member polls its timers and the topic.
 const TICK_MILLIS: u64 = 150;
+/// Bytes of records that a reader requests at a time.
+const READ_BYTES_MAX: u32 = 1000;
+
+/// Whether a member continues after an event.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum MemberStatus {
+    Running,
+    Ended,
+}
 
 impl Member {
     fn reads_any_partition(&self) -> bool {
@@ -76,11 +85,12 @@ impl World {
                 GroupInput::Transacted(self.transact(Some(session), &transaction))
             }
             Event::Query(query @ Query::Scan(_)) => GroupInput::Scanned(self.query(&query)),
-            Event::Query(query) => {
-                let changes: Changes = self.query(&query);
+            Event::Query(watch) => {
+                let changes: Changes = self.query(&watch);
                 if changes.changes.is_empty() {
+                    // The watch waits at the store, which is modelled by polling.
                     let retry_at = self.now_millis + self.rng.between(1, TICK_MILLIS);
-                    self.queue.push(retry_at, (session, Event::Query(query)));
+                    self.queue.push(retry_at, (session, Event::Query(watch)));
                     return;
                 }
                 let is_delivered = self.rng.chance(9, 10);
@@ -93,10 +103,11 @@ impl World {
             | Event::Leave
             | Event::Tick => {
                 let Some(mut member) = self.members.remove(&session) else { return };
-                let is_running = self.on_member_event(session, &mut member, event);
-                if is_running {
+                let status = self.on_member_event(session, &mut member, event);
+                if status == MemberStatus::Running {
                     self.members.insert(session, member);
                 } else {
+                    // The session of a member ends soon after it, as after a crash. One that did not want to leave is replaced.
                     self.crash(session);
                     if !member.is_leaving {
                         self.join();
@@ -108,12 +119,11 @@ impl World {
         self.schedule(session, Event::Input(input));
     }
 
-    /// Returns whether the member is still running.
-    fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> bool {
+    fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> MemberStatus {
         let now = self.now();
         if self.now_millis < member.paused_until_millis {
             self.queue.push(member.paused_until_millis, (session, event));
-            return true;
+            return MemberStatus::Running;
         }
         match event {
             Event::Input(input) => member.group.handle(now, input),
@@ -136,21 +146,21 @@ impl World {
                 }
                 self.queue.push(self.now_millis + TICK_MILLIS, (session, Event::Tick));
             }
-            Event::SessionLost => return false,
+            Event::SessionLost => return MemberStatus::Ended,
             Event::Query(_) | Event::Transact(_) | Event::EndSession => {
                 unreachable!("the store handles these events")
             }
         }
-        let is_running = self.drain(session, member);
-        if !is_running {
-            return false;
+        let status = self.drain(session, member);
+        if status == MemberStatus::Ended {
+            return status;
         }
         self.start_processing(session, member);
         self.drain(session, member)
     }
 
-    /// Carries out the outputs of a member. Returns whether it is still running.
-    fn drain(&mut self, session: LogIndex, member: &mut Member) -> bool {
+    /// Carries out the outputs of a member.
+    fn drain(&mut self, session: LogIndex, member: &mut Member) -> MemberStatus {
         while let Some(output) = member.group.poll() {
             match output {
                 GroupOutput::Scan(scan) => self.schedule(session, Event::Query(Query::Scan(scan))),
@@ -171,6 +181,7 @@ impl World {
                     member.readers.remove(&number);
                 }
                 GroupOutput::Committed(_) => {
+                    // If only a part of the taken records was committed, the application takes the rest again.
                     member.group.put_back();
                     member.is_working = false;
                     member.group.handle(self.now(), GroupInput::Finished);
@@ -181,11 +192,11 @@ impl World {
                     if result.is_ok() {
                         self.mark(Mark::MemberLeft);
                     }
-                    return false;
+                    return MemberStatus::Ended;
                 }
             }
         }
-        true
+        MemberStatus::Running
     }
 
     /// Lets an idle application take its next records, or leave.
@@ -221,6 +232,7 @@ impl World {
             has_reader,
             "whether partition {number} is read"
         );
+        // The group has work as long as the member owns the partition of these records.
         if self.works_in_chunks && member.group.has_work() {
             return self.finish_chunk(member, &processed);
         }
@@ -243,12 +255,13 @@ impl World {
 
     fn read(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
         let id = PartitionId { topic: self.topic, number };
-        let partition = self.partitions.get(&number);
-        let request = reader.request(1000, Duration::ZERO);
-        let step =
-            partition.map(|partition| reader.answered(id, partition.epoch, partition.answer(&request)));
+        let request = reader.request(READ_BYTES_MAX, Duration::ZERO);
         let next_read = Event::Read { number, token };
-        let Some(step) = step else { return self.poll_later(session, next_read) };
+        let Some(partition) = self.partitions.get(&number) else {
+            // The topic was recreated with fewer partitions.
+            return self.poll_later(session, next_read);
+        };
+        let step = reader.answered(id, partition.epoch, partition.answer(&request));
         let Some(position) = reader.position().cloned() else { return self.poll_later(session, next_read) };
         match step {
             ReaderStep::Records(records) if records.is_empty() => self.poll_later(session, next_read),

@@ -92,6 +92,7 @@ struct World {
     has_failures: bool,
     /// Whether applications commit a result with each record.
     commits_results: bool,
+    /// Whether applications take a few records at a time, and may finish only some of them.
     works_in_chunks: bool,
     /// Scheduled events, each with the session of its member.
     queue: Queue<(LogIndex, Event)>,
@@ -105,15 +106,16 @@ struct World {
     partitions: SortedMap<u32, Partition>,
     /// The running members, by their sessions.
     members: SortedMap<LogIndex, Member>,
-    /// Records that applications have finished, or whose results were committed.
+    /// The unique values of the records that applications have finished, or whose results were committed.
     processed_records: BTreeSet<Bytes>,
-    /// Records whose results may be committed a second time.
+    /// The values of the records whose results may be committed a second time.
     repeatable_records: BTreeSet<Bytes>,
     marks: MarkCounts,
 }
 
 struct Member {
     group: Group,
+    /// The reader of each assigned partition, by its number.
     readers: SortedMap<u32, AssignedReader>,
     /// Number of partitions of the topic, as this member last saw it.
     partition_count: u32,
@@ -162,6 +164,7 @@ impl World {
         for partition in self.partitions.values_mut() {
             partition.stale_high_watermark = None;
         }
+        // At least one member must remain to process the records.
         self.join();
         self.run_until(RUN_END_MILLIS);
         for (number, partition) in &self.partitions {
@@ -202,23 +205,24 @@ impl World {
     fn inject_event(&mut self) {
         let partition_count = self.partition_count();
         let number = saturating_u32(self.rng.below(partition_count.into()));
-        // There is no session if fewer members run than the draw needs, so groups stay small.
+        // One of four places in the group is drawn. Only a vacant place is joined, so groups stay small.
         let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
-        // The rolls from 180 on are failures.
         let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
-        match (roll, session) {
-            (0..8, None) => self.join(),
-            (0..6, Some(session)) => self.schedule(session, Event::Leave),
-            (8, _) => self.add_partition(),
-            (9..40, _) => partition.elect(&mut self.rng),
-            (180..187, _) => self.repeatable_records.extend(partition.elect_uncleanly(&mut self.rng)),
-            (187..189, _) => partition.trim(&mut self.rng),
-            (189, _) if self.rng.chance(1, 4) => self.recreate_topic(number + 1),
-            (190..192, _) => self.reset_position(number),
-            (192..195, Some(session)) => self.crash(session),
-            (195..198, Some(session)) => self.pause(session),
-            (198.., Some(session)) => self.end_session(session),
+        match roll {
+            0..8 if session.is_none() => self.join(),
+            0..6 if let Some(session) = session => self.schedule(session, Event::Leave),
+            8 => self.add_partition(),
+            9..40 => partition.elect(&mut self.rng),
+            // The rolls from 180 on are failures.
+            180..187 => self.repeatable_records.extend(partition.elect_uncleanly(&mut self.rng)),
+            187..189 => partition.trim(&mut self.rng),
+            189 if self.rng.chance(1, 4) => self.recreate_topic(number + 1),
+            190..192 => self.reset_position(number),
+            192..195 if let Some(session) = session => self.crash(session),
+            195..198 if let Some(session) = session => self.pause(session),
+            198.. if let Some(session) = session => self.end_session(session),
+            // The rolls from 40 to 179 append records, and so do those whose guards have failed.
             _ => partition.append(self.now_millis, saturating_u32(self.rng.between(1, 3))),
         }
     }
@@ -255,9 +259,11 @@ impl World {
         self.queue.push(self.now_millis + self.rng.between(1, delay_max), (session, event));
     }
 
+    /// Advances the log by one entry, and returns its context. `session` is that in which the entry's command runs.
     fn next_entry_context(&mut self, session: Option<LogIndex>) -> Context {
         self.last_index = self.last_index.next();
-        let mut context = Context::new(self.last_index, kv::SYSTEM_KEYS);
+        let feature_level = kv::SYSTEM_KEYS;
+        let mut context = Context::new(self.last_index, feature_level);
         context.session = session;
         context
     }

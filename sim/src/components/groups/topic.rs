@@ -14,6 +14,7 @@ pub(super) struct Partition {
     pub(super) epoch: LeaderEpoch,
     /// All batches, also those before the start.
     batches: Vec<Batch>,
+    /// The log start offset. The records before it are deleted.
     start: Offset,
     /// Log of the leader before the last unclean election. The next unclean election can bring it back.
     previous_log: Vec<Batch>,
@@ -41,8 +42,8 @@ impl Partition {
 
     pub(super) fn elect(&mut self, rng: &mut Stream) {
         self.epoch = self.epoch.next();
-        let end = self.random_boundary(rng);
-        self.stale_high_watermark = rng.chance(1, 2).then_some(end);
+        let earlier_end = self.random_boundary(rng);
+        self.stale_high_watermark = rng.chance(1, 2).then_some(earlier_end);
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
@@ -52,6 +53,7 @@ impl Partition {
         if self.previous_log.is_empty() || rng.chance(1, 2) {
             self.previous_log = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
         }
+        // `previous_log` now holds the log of the new leader.
         core::mem::swap(&mut self.batches, &mut self.previous_log);
         self.elect(rng);
         let remaining_values = self.values();
@@ -96,6 +98,7 @@ impl Partition {
         }
         let unread_batches =
             self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
+        // A reader that bisects the log requests one byte, because it needs only one batch.
         let batch_count_max = if consume.bytes == 1 { 1 } else { 3 };
         let batches = unread_batches.take(batch_count_max).cloned().collect();
         Ok(Answer::Consumed { batches, high_watermark: end })

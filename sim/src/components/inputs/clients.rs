@@ -24,6 +24,12 @@ use crate::kit::runtime::choice::pick;
 
 const RECORD_COUNT: u64 = 3;
 const GROUP: &str = "team/readers";
+/// The host from which the operator connects.
+const OPERATOR_HOST: u8 = 1;
+/// Number of the certificate authority that has issued the credentials of the cluster.
+const ISSUER: usize = 0;
+/// The members have the IDs from 1 to this.
+const MEMBER_COUNT: u64 = 3;
 
 pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     if !rng.chance(1, 8) {
@@ -31,7 +37,7 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     }
     let seed = Seed::new(rng.draw());
     run_paused(seed, async {
-        let mut cluster = Cluster::start(Wire::new(100, Duration::ZERO, Duration::ZERO, seed), None).await;
+        let mut cluster = start_cluster(seed).await;
         let client = cluster.far_client();
         let partition_manager = open_manager(client.clone()).await;
         let topic =
@@ -62,12 +68,22 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
         client.shutdown().await;
         assert!(member.next().await.is_err(), "a member outlives its client");
         member.close().await.expect("a member has committed all records");
-        change_access(rng, &cluster.open_client(1, Caller::Operator), &cluster.far_client()).await;
+        change_access(rng, &cluster.open_client(OPERATOR_HOST, Caller::Operator), &cluster.far_client())
+            .await;
         let foreign_client = cluster.far_client();
         foreign_client.expect_lineage("1.1.1".parse().expect("a lineage"));
         let refusal = foreign_client.get("a").await.expect_err("the cluster has another lineage").to_string();
         assert!(refusal.contains("lineage"), "{refusal}");
     });
+}
+
+/// Starts three sound nodes on a fast link without delay.
+async fn start_cluster(seed: Seed) -> Cluster {
+    let bandwidth_mbits = 100;
+    let round_trip = Duration::ZERO;
+    let queue_delay_max = Duration::ZERO;
+    let overloaded_node = None;
+    Cluster::start(Wire::new(bandwidth_mbits, round_trip, queue_delay_max, seed), overloaded_node).await
 }
 
 /// Reads to the end. Each commit first tries a transaction that it must refuse, or whose condition fails.
@@ -106,6 +122,7 @@ async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<Partitio
         .await;
     let found_position = found_position.expect("the offset is in the log");
     assert_eq!(found_position.offset(), offset, "the position of an offset");
+    // Some positions have only the offset, without the leader epochs that validate it.
     let position = if rng.chance(1, 3) {
         RecordPosition::new(found_position.partition(), offset)
     } else {
@@ -118,7 +135,7 @@ async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<Partitio
 async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
     let name = *pick(rng, &["client", "a.client", "operator"]);
     let new_credentials =
-        credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, 0);
+        credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, ISSUER);
     assert_eq!(
         client.certificate_reloader().renew(&new_credentials).is_ok(),
         name == "client",
@@ -126,10 +143,10 @@ async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
     );
 
     let node = node_id(rng.between(1, 5));
-    let certificate = credentials(Caller::Node(node), 0).sender().certificate.expect("it has an ID");
+    let certificate = credentials(Caller::Node(node), ISSUER).sender().certificate.expect("it has an ID");
     let revoke_result = operator.revoke(Revocation::Certificate(certificate)).await;
     let is_protected = matches!(revoke_result, Err(AccessError::Refused(PolicyError::Member(_))));
-    let is_member = node.value() <= 3;
+    let is_member = node.value() <= MEMBER_COUNT;
     assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoke_result:?}");
 
     let resource = *pick(rng, &[Resource::Group, Resource::Key]);

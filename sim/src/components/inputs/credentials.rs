@@ -18,6 +18,10 @@ use crate::kit::runtime::choice::{below, pick};
 const CERTIFICATE_FILE: usize = 1;
 const KEY_FILE: usize = 2;
 
+// Numbers of the simulated certificate authorities.
+const OWN_CA: usize = 0;
+const OTHER_CA: usize = 1;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
@@ -25,12 +29,12 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let path = |name: &str| directory.path().join(name);
     let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
-    let old_credentials = credentials(Holder { principal, certificate: 1 }, 0);
-    let latest_credentials = credentials(Holder { principal, certificate: 2 }, 0);
+    let old_credentials = credentials(Holder { principal, certificate: 1 }, OWN_CA);
+    let latest_credentials = credentials(Holder { principal, certificate: 2 }, OWN_CA);
     assert!(!Authority::exists(directory.path()));
-    authority(0).write(directory.path()).expect("a writable directory");
+    authority(OWN_CA).write(directory.path()).expect("a writable directory");
     assert!(Authority::exists(directory.path()));
-    assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(0).name());
+    assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(OWN_CA).name());
 
     // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
@@ -56,6 +60,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     if !is_sound {
         damage(rng, &mut files);
     }
+    // The three parts are saved in one file, or each in its own.
     let names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
     for name in names {
         let sections = names
@@ -81,8 +86,11 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 
     assert!(
         read_credentials
-            != read_credentials.clone().trusting(&credentials(Holder { principal, certificate: 2 }, 1))
+            != read_credentials
+                .clone()
+                .trusting(&credentials(Holder { principal, certificate: 2 }, OTHER_CA))
     );
+    // The path is a missing file, a directory, or a link to itself. Only the first can be written.
     let unusable_path = directory.path().join(pick(rng, &["absent", ".", "loop"]));
     std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
     assert!(Credentials::read(&ca_path, &unusable_path, &key_path).is_err(), "{unusable_path:?} was read");

@@ -11,9 +11,17 @@ use super::names::check_encodings;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
-/// Keys, each with the lock or the group that it belongs to.
+/// The key that sorts before all others.
+const LOWEST_KEY: &str = "";
+/// Number of times that a key is repeated to make it long.
+const LONG_KEY_REPETITIONS: usize = 500;
+/// Upper bound of the text of a denial. It is too short to quote all of a long key.
+const DENIAL_BYTES_MAX: usize = 400;
+
+/// Keys, each with the kind and the name of the lock or the group that it belongs to, if any.
 const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
     ("a", None),
+    // A denial that quotes this key must not pass for a revocation.
     ("a is revoked; ", None),
     ("ab", None),
     ("b", None),
@@ -21,9 +29,11 @@ const KEYS: [(&str, Option<(Resource, &str)>); 13] = [
     ("rivven/group/a/x", Some((Resource::Group, "a"))),
     ("rivven/group/", Some((Resource::Group, ""))),
     ("rivven/position/ab/x", Some((Resource::Group, "ab"))),
+    // The number in the key of a lock is the length of its name. It is wrong in the second key.
     ("rivven/lock/1/a/", Some((Resource::Lock, "a"))),
     ("rivven/lock/1/ab/", None),
     ("rivven/lock/2/ab/", Some((Resource::Lock, "ab"))),
+    // `other` is no known kind of system key.
     ("rivven/other/1/a/", None),
     ("z", None),
 ];
@@ -32,23 +42,34 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
     check_encodings(&grants);
     let access = *pick(rng, &[Access::Read, Access::Write]);
-    let is_granted = |key: &str, lock_or_group| {
-        grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, lock_or_group))
-    };
-    let (key, lock_or_group) = *pick(rng, &KEYS);
-    let key = if is_system(key) { key.to_owned() } else { key.repeat(*pick(rng, &[1, 1, 500])) };
-    let is_allowed = authorizer_allows(&grants, access, Range::key(key.clone()));
-    assert_eq!(is_allowed, is_granted(&key, lock_or_group), "{access} of {key:?} with {grants:?}");
+    check_single_key(rng, &grants, access);
+    check_range(rng, &grants, access, marks);
+}
 
-    let (start, range) = random_range(rng);
-    if authorizer_allows(&grants, access, range.clone()) {
+/// Checks that the authorizer allows access to a key exactly if the model does.
+fn check_single_key(rng: &mut Stream, grants: &[Grant], access: Access) {
+    let (key, lock_or_group) = *pick(rng, &KEYS);
+    let repetitions = if is_system(key) { 1 } else { *pick(rng, &[1, 1, LONG_KEY_REPETITIONS]) };
+    let key = key.repeat(repetitions);
+    let is_allowed = authorizer_allows(grants, access, Range::key(key.clone()));
+    assert_eq!(
+        is_allowed,
+        model_allows(grants, access, &key, lock_or_group),
+        "{access} of {key:?} with {grants:?}"
+    );
+}
+
+/// Checks that the authorizer allows access to a range only if the model allows it to each key in the range.
+fn check_range(rng: &mut Stream, grants: &[Grant], access: Access, marks: &mut MarkCounts) {
+    let (start, range) = random_checked_range(rng);
+    if authorizer_allows(grants, access, range.clone()) {
         marks.add(Mark::Granted, 1);
         for (key, lock_or_group) in KEYS {
             // Only a range that starts among the system keys sees them.
             let is_visible = is_system(start) || !is_system(key);
             let is_accessed = range.contains(key.as_bytes()) && is_visible;
             assert!(
-                !is_accessed || is_granted(key, lock_or_group),
+                !is_accessed || model_allows(grants, access, key, lock_or_group),
                 "{grants:?} allow {access} of {key} in {range:?}"
             );
         }
@@ -61,6 +82,7 @@ pub(super) fn random_grant(rng: &mut Stream) -> Grant {
     match rng.below(3) {
         0 => Grant::exact(access, resource, random_key(rng)),
         1 => Grant::new(access, resource, random_key(rng)),
+        // Short prefixes cover many names. `r` is also a prefix of the system keys, but must not grant them as keys.
         _ => Grant::new(access, resource, *pick(rng, &["", "a", "r"])),
     }
 }
@@ -70,17 +92,21 @@ fn random_key(rng: &mut Stream) -> &'static str {
     key
 }
 
-/// Draws a range and checks which keys it contains. Also returns its start.
-fn random_range(rng: &mut Stream) -> (&'static str, Range) {
-    let start = random_key(rng);
+/// Draws a range and checks which keys it contains. Returns its lower bound, and the range.
+fn random_checked_range(rng: &mut Stream) -> (&'static str, Range) {
+    let mut start = random_key(rng);
     let end = random_key(rng);
-    let (start, range, model_contains): (_, _, &dyn Fn(&str) -> bool) = match rng.below(4) {
-        0 => (start, Range::key(start), &|key| key == start),
-        1 => (start, Range::prefix(start), &|key| key.starts_with(start)),
-        2 => (start, Range::between(start, end), &|key| start <= key && key < end),
-        _ => ("", Range::all(), &|_| true),
+    let (range, model_contains): (Range, &dyn Fn(&str) -> bool) = match rng.below(4) {
+        0 => (Range::key(start), &move |key| key == start),
+        1 => (Range::prefix(start), &move |key| key.starts_with(start)),
+        2 => (Range::between(start, end), &move |key| start <= key && key < end),
+        _ => {
+            start = LOWEST_KEY;
+            (Range::all(), &|_| true)
+        }
     };
-    let resume_key = if rng.chance(1, 3) { random_key(rng) } else { "" };
+    // Some ranges resume at a later key, as for the next page of a scan.
+    let resume_key = if rng.chance(1, 3) { random_key(rng) } else { LOWEST_KEY };
     let range = range.starting_at(resume_key.into());
     for (key, _) in KEYS {
         assert_eq!(
@@ -92,6 +118,7 @@ fn random_range(rng: &mut Stream) -> (&'static str, Range) {
     (start.max(resume_key), range)
 }
 
+/// Returns whether the store's authorizer lets a client read or delete a range. Also checks the error of a denial.
 fn authorizer_allows(grants: &[Grant], access: Access, range: Range) -> bool {
     let caller = Caller::Client.into();
     let authorizer = KeyValue::default().authorizer();
@@ -103,14 +130,25 @@ fn authorizer_allows(grants: &[Grant], access: Access, range: Range) -> bool {
         }
     };
     let Err(denial) = verdict else { return true };
-    assert!(denial.to_string().len() < 400, "a denial quotes all of a long key");
+    assert!(denial.to_string().len() < DENIAL_BYTES_MAX, "a denial quotes all of a long key");
     let error = ClientError::Rejected(Rejection::from(denial));
     assert_eq!(error.denial(), Some(DenialKind::Permission), "{error}");
     false
 }
 
+fn model_allows(
+    grants: &[Grant],
+    access: Access,
+    key: &str,
+    lock_or_group: Option<(Resource, &str)>,
+) -> bool {
+    // A grant to write includes reading.
+    grants.iter().any(|grant| grant.access >= access && covers_key(grant, key, lock_or_group))
+}
+
 /// Returns whether a grant covers a key, either directly or through the lock or the group that owns the key.
 fn covers_key(grant: &Grant, key: &str, lock_or_group: Option<(Resource, &str)>) -> bool {
+    // Only a grant whose own prefix is a system key covers system keys directly.
     let is_direct = covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
     is_direct || lock_or_group.is_some_and(|(resource, name)| covers_name(grant, resource, name))
 }

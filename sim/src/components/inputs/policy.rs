@@ -55,7 +55,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 fn random_change(rng: &mut Stream) -> Change {
     let names = ["1.client", "1.client", "a.client", "client", "operator", "a.operator", "node-1", "node-2"];
     let principal = pick(rng, &names).parse().expect("a principal");
-    let topic_grant = |length| Grant::new(Access::Read, Resource::Topic, "t".repeat(length));
+    let topic_grant = |prefix_bytes| Grant::new(Access::Read, Resource::Topic, "t".repeat(prefix_bytes));
+    // The first two arms are at a limit or just beyond it: the number of grants, and the length of a prefix.
     let grants = match rng.below(12) {
         0 => (0..*pick(rng, &[GRANTS_MAX, GRANTS_MAX + 1])).map(topic_grant).collect(),
         1 => vec![topic_grant(*pick(rng, &[PREFIX_BYTES_MAX, PREFIX_BYTES_MAX + 1]))],
@@ -74,6 +75,7 @@ fn random_change(rng: &mut Stream) -> Change {
 
 #[derive(Default)]
 struct Model {
+    /// The grants of each restricted client.
     clients: SortedMap<Principal, BTreeSet<Grant>>,
     revocations: BTreeSet<Revocation>,
 }
@@ -106,7 +108,7 @@ impl Model {
         }
     }
 
-    /// Returns the grants of a client. One without its own has those of the unnamed client.
+    /// Returns the grants of a client. A client without grants of its own has those of the unnamed client.
     fn grants_of(&self, client: &Principal) -> Result<&BTreeSet<Grant>, PolicyError> {
         let default_grants = self.clients.get(&Caller::Client.into());
         self.clients.get(client).or(default_grants).ok_or(PolicyError::Unrestricted)

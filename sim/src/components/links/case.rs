@@ -3,10 +3,10 @@
 use core::fmt;
 use core::time::Duration;
 
-use rivven_cluster::primitives::to_usize;
+use rivven_cluster::primitives::{saturating_u64, to_usize};
 use rivven_cluster::rng::Seed;
 
-/// Number of corners of the matrix: all combinations of a transfer, a partition count, a round trip and a bandwidth.
+/// Number of cases without random draws: all combinations of a transfer, a partition count, a round trip and a bandwidth.
 pub const FIXED_CASES: u64 = 36;
 /// Bytes of a producer's full batch.
 pub(super) const BATCH_BYTES: u64 = 256 * 1024;
@@ -31,7 +31,7 @@ pub(super) enum Neighbor {
     Stalled(u32),
 }
 
-/// One point of the matrix.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub(super) transfer: Transfer,
@@ -50,7 +50,7 @@ impl Case {
     /// Returns the case of a seed.
     #[must_use]
     pub fn of(seed: u64) -> Case {
-        // Each digit of the corner's number, in a mixed radix, selects the value of one dimension.
+        // Each digit of the fixed case's number, in a mixed radix, selects the value of one dimension.
         let mut remaining_digits = to_usize(seed % FIXED_CASES);
         let mut next_digit = |base| {
             let digit = remaining_digits % base;
@@ -69,6 +69,7 @@ impl Case {
         };
         let mut rng = Seed::new(seed).stream("link", 0);
         let round_trip = Duration::from_millis(rng.between(2, 201));
+        // Records have 1 to 64 KB, and the queue holds 10 ms to about 5 s.
         let record_bytes = 1000 << rng.below(7);
         let queue_delay_max = Duration::from_millis(10 << rng.below(10));
         let prefers_noisy_neighbor = rng.chance(1, 2);
@@ -77,7 +78,7 @@ impl Case {
             (Transfer::Produce, true) if fixed_case.partition_count == 1 => Some(Neighbor::Overloaded),
             (Transfer::Produce, true) => Some(Neighbor::OutOfSync),
             (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 200 => Some(Neighbor::Stalled(400)),
-            // One batch takes several seconds.
+            // On the slowest link, one batch of these larger partitions takes several seconds.
             (Transfer::Consume, true) if fixed_case.bandwidth_mbits == 2 => Some(Neighbor::Stalled(80)),
             (Transfer::Produce | Transfer::Consume, _) => Some(Neighbor::Quiet),
         };
@@ -90,7 +91,9 @@ impl Case {
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
     pub(super) fn records_per_partition(&self) -> u64 {
-        let duration_millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
+        // The transfer lasts at least a second and 45 round trips, and has at least 6 MB.
+        let duration_millis = 1000 + 45 * saturating_u64(self.round_trip.as_millis());
+        // In a round, each partition transfers one full batch.
         let rounds_min = if self.neighbor == Some(Neighbor::Quiet) { 3 } else { 0 };
         let bytes = (self.bytes_per_milli() * duration_millis)
             .max(6_000_000)
@@ -112,7 +115,7 @@ impl Case {
         self.records_per_partition() * self.record_bytes * u64::from(self.partition_count)
     }
 
-    /// Returns the percentage of the link that a transfer must fill. Behind a very short queue, each loss leaves the link idle.
+    /// Returns the percentage of the link that a transfer must fill. If its queue is very short, each loss leaves the link idle.
     pub(super) fn used_percent_min(&self) -> u64 {
         if self.queue_delay_max <= Duration::from_millis(20) { 50 } else { 70 }
     }

@@ -25,12 +25,19 @@ use crate::components::wire::Wire;
 
 pub(in crate::components) const TOPIC: &str = "records";
 pub(super) const NEIGHBOR_TOPIC: &str = "neighbor";
+/// The byte of which the values of records consist. Its value does not matter.
+pub(super) const FILLER_BYTE: u8 = 7;
+// The nodes on the near side of the link. The number of a host is also the ID of its node.
+pub(super) const FIRST_NODE: u8 = 1;
+pub(super) const SECOND_NODE: u8 = 2;
 /// The node on the far side of the link.
 pub(super) const FAR_NODE: u8 = 3;
-/// The host of the client, on the same side.
+/// The host of the client, also on the far side.
 const FAR_CLIENT: u8 = 4;
 /// The node whose disk is full in the cases with an overloaded neighbor.
-pub(super) const OVERLOADED_NODE: u8 = 2;
+pub(super) const OVERLOADED_NODE: u8 = SECOND_NODE;
+/// Number of the certificate authority that issues all credentials.
+const ISSUER: usize = 0;
 const PORT: u16 = 9093;
 /// Interval at which a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -41,7 +48,9 @@ pub(in crate::components) struct Cluster {
     overloaded_node: Option<u8>,
     /// Number of sockets that were opened.
     socket_count: u16,
+    /// The running nodes, by host.
     nodes: SortedMap<u8, RaftNode>,
+    /// The disk of each host, which outlives its node.
     disks: SortedMap<u8, Medium>,
 }
 
@@ -60,7 +69,7 @@ pub(super) fn id(host: u8) -> NodeId {
 
 /// Returns the near node that leads a partition.
 fn leader_of(partition: u32) -> u8 {
-    if partition.is_multiple_of(2) { 1 } else { 2 }
+    if partition.is_multiple_of(2) { FIRST_NODE } else { SECOND_NODE }
 }
 
 impl Cluster {
@@ -73,10 +82,10 @@ impl Cluster {
             nodes: SortedMap::new(),
             disks: SortedMap::new(),
         };
-        for host in 1..=FAR_NODE {
+        for host in FIRST_NODE..=FAR_NODE {
             cluster.start_node(host).await;
         }
-        cluster.nodes[&1].wait_ready().await.expect("the cluster forms");
+        cluster.nodes[&FIRST_NODE].wait_ready().await.expect("the cluster forms");
         let partition_manager = open_manager(cluster.near_client()).await;
         partition_manager.wait_for_nodes(FAR_NODE.into()).await;
         while partition_manager.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
@@ -85,7 +94,7 @@ impl Cluster {
         cluster
     }
 
-    /// Opens a socket. Without a port, it gets an unused one.
+    /// Opens a socket, and returns an environment that uses it. Without a port, the socket gets an unused one.
     fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
         self.socket_count += 1;
         let address = address(host, port.unwrap_or(self.socket_count));
@@ -96,7 +105,7 @@ impl Cluster {
         let mut config = Config::new(
             id(host),
             name(host),
-            (1..=FAR_NODE).filter(|peer| *peer != host).map(name).collect(),
+            (FIRST_NODE..=FAR_NODE).filter(|peer| *peer != host).map(name).collect(),
         );
         config.partitioning = Some(Partitioning::default());
         let environment = self.environment(host, Some(PORT));
@@ -110,12 +119,13 @@ impl Cluster {
             config,
             address(host, PORT),
             PathBuf::new(),
-            credentials(Caller::Node(id(host)), 0),
+            credentials(Caller::Node(id(host)), ISSUER),
         );
         // The node may open only one further socket, which is that of its own client.
         let client_socket = Mutex::new(Some(client_socket));
         let open_socket = move |_| lock(&client_socket).take().ok_or(io::ErrorKind::AddrInUse.into());
-        let operator = credentials(Caller::Operator, 0);
+        let operator = credentials(Caller::Operator, ISSUER);
+        let observer = ();
         let node = RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
@@ -123,7 +133,7 @@ impl Cluster {
             operator,
             tokio::spawn,
             KeyValue::default(),
-            (),
+            observer,
         );
         self.nodes.insert(host, node.expect("a node starts"));
     }
@@ -140,8 +150,9 @@ impl Cluster {
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_topic(&self, partition_count: u32, is_replicated: bool) {
         let replicas = |leader| if is_replicated { vec![leader, FAR_NODE] } else { vec![leader] };
-        self.create_with_replicas(TOPIC, (0..partition_count).map(leader_of).map(replicas).collect(), 1)
-            .await;
+        let hosts = (0..partition_count).map(leader_of).map(replicas).collect();
+        let min_in_sync = 1;
+        self.create_with_replicas(TOPIC, hosts, min_in_sync).await;
     }
 
     /// Creates a topic with a partition on each of these lists of nodes.
@@ -160,7 +171,7 @@ impl Cluster {
         result.expect("the cluster answers").answer.expect("the topic is valid");
     }
 
-    /// Makes a node the leader of the first partition without one, although it lacks records.
+    /// Makes a node the leader of the first leaderless partition, although the node lacks records.
     pub(super) async fn elect_uncleanly(&mut self, host: u8) {
         let partition_manager = open_manager(self.near_client()).await;
         let election_command = |metadata: &Metadata| {
@@ -183,7 +194,7 @@ impl Cluster {
     }
 
     pub(super) fn near_client(&self) -> Client {
-        self.nodes[&1].client().clone()
+        self.nodes[&FIRST_NODE].client().clone()
     }
 
     pub(in crate::components) fn far_client(&mut self) -> Client {
@@ -191,23 +202,27 @@ impl Cluster {
     }
 
     pub(in crate::components) fn open_client(&mut self, host: u8, caller: Caller) -> Client {
-        let config = ClientConfig { addresses: vec![name(1), name(2)], timeout: Duration::from_secs(10) };
-        Client::open(&self.environment(host, None), &credentials(caller, 0), config).expect("it is valid")
+        let config = ClientConfig {
+            addresses: vec![name(FIRST_NODE), name(SECOND_NODE)],
+            timeout: Duration::from_secs(10),
+        };
+        Client::open(&self.environment(host, None), &credentials(caller, ISSUER), config)
+            .expect("it is valid")
     }
 
     /// Returns the Raft term of a near node.
     pub(super) async fn term(&self) -> Option<Term> {
-        Some(self.nodes[&1].status().await?.raft?.term)
+        Some(self.nodes[&FIRST_NODE].status().await?.raft?.term)
     }
 
     /// Returns the number of records on the disk of a node.
-    pub(super) fn records(&self, host: u8) -> u64 {
+    pub(super) fn record_count(&self, host: u8) -> u64 {
         self.disks[&host].records()
     }
 
     /// Waits until the disk of a node has this many records.
     pub(super) async fn wait_for_records(&self, host: u8, count: u64) {
-        while self.records(host) < count {
+        while self.record_count(host) < count {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -223,7 +238,7 @@ impl Cluster {
         while !(0..partition_count).map(leader_of).all(has_sent_records) {
             sleep(POLL_INTERVAL).await;
         }
-        self.records(host)
+        self.record_count(host)
     }
 }
 

@@ -7,23 +7,24 @@
 //! ```
 //!
 //! Nodes 1 and 2 lead the partitions. The client produces or consumes, or node 3 catches up. Raft and the client's other requests
-//! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB and a queue of
-//! 50 ms. Later seeds also draw the round trip, the size of the records, a queue of 10 ms to 5 s, and a neighbor in the client.
+//! share the link with the records. The first 36 seeds are all combinations of three transfers, two partition counts, two
+//! round trips and three bandwidths, with records of 1 KB and a queue of 50 ms. Later seeds also draw the round trip, the size
+//! of the records, a queue of 10 ms to 5 s, and a *neighbor*: another user of the client's `PartitionManager`.
 //! Before some catch-ups, node 3 has led, has deleted its records, and has been replaced in an unclean election.
 //!
 //! | Invariant | Limit |
 //! |---|---|
-//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% behind a queue of 20 ms or less |
+//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70%, or 50% if the link's queue holds 20 ms or less |
 //! | A node that catches up gets all records of its leaders. | |
-//! | After another restart, it returns to the ISR while records are written and deleted. | three times the next limit |
-//! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
+//! | Each leader sends records to a node that has restarted. | within the *restart timeout*: 2 s + 15 round trips + the transmission time of 512 KiB |
+//! | After another restart, the node returns to the ISR while records are written and deleted. | within three restart timeouts |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | A partial batch reaches its leader while the full one before it cannot commit. | within a third of its timeout |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
-//! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms, 3 round trips, and the time of these bytes: twice its own and 768 KiB, plus 10%, and those of the other connection |
-//! | Partitions that accept no records cost next to nothing. | within the limits above |
-//! | The records that a stalled member of a group receives. | less than the manager's budget |
+//! | A record of a quiet topic, small or large, is written and read. A record of a backlog is deleted. | each within 350 ms + 3 round trips + the transmission time of 1.1 × (2 × the record + 768 KiB) and of the bytes that the connection of node 2 carries meanwhile |
+//! | Partitions that accept no records cost next to nothing. | the transfer still meets the limits above |
+//! | The records that a stalled member of a group receives. | less than the memory budget of its `PartitionManager` |
 
 mod case;
 pub(super) mod cluster;
@@ -48,7 +49,8 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::case::{Case, FIXED_CASES};
 use self::case::{Neighbor, Transfer};
 use self::cluster::{
-    Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, open_manager, propagate_panics,
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, open_manager,
+    propagate_panics,
 };
 use super::Outcome;
 use super::wire::{Wire, run_paused};
@@ -91,8 +93,8 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let case = Case::of(seed);
     let seed = Seed::new(seed);
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
-    let measurement = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
-    let (is_ok, summary) = match measurement {
+    let result = caught(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
+    let (is_ok, summary) = match result {
         Ok(Ok(measurement)) => {
             let is_efficient = measurement.used_percent >= case.used_percent_min()
                 && measurement.sent_percent <= SENT_PERCENT_MAX;
@@ -108,14 +110,16 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { violation, ..Outcome::default() }
 }
 
-async fn run(case: Case, seed: Seed) -> Measurement {
+/// Starts the cluster, and brings it into the state from which the transfer begins.
+async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     let overloaded_node = (case.neighbor == Some(Neighbor::Overloaded)).then_some(OVERLOADED_NODE);
     let mut cluster = Cluster::start(
         Wire::new(case.bandwidth_mbits, case.round_trip, case.queue_delay_max, seed),
         overloaded_node,
     )
     .await;
-    cluster.create_topic(case.partition_count, case.transfer == Transfer::CatchUp).await;
+    let is_replicated = case.transfer == Transfer::CatchUp;
+    cluster.create_topic(case.partition_count, is_replicated).await;
     if case.has_diverged {
         diverge_far_node(&mut cluster).await;
     } else if case.transfer == Transfer::CatchUp {
@@ -127,6 +131,11 @@ async fn run(case: Case, seed: Seed) -> Measurement {
     if case.transfer != Transfer::Produce {
         produce(open_manager(cluster.near_client()).await, case).await;
     }
+    cluster
+}
+
+async fn run(case: Case, seed: Seed) -> Measurement {
+    let mut cluster = prepare_cluster(case, seed).await;
     let client = cluster.far_client();
     let partition_manager = open_manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
@@ -134,9 +143,10 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         Some(neighbor) => neighbor.start(&cluster, &partition_manager, case).await,
         None => JoinSet::new(),
     };
-    let term = cluster.term().await;
+    let term_before = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
     let sent_before = cluster.wire.sent_bytes(to_far);
+    // The bytes of the values that cross the link while the time is measured.
     let mut remaining_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
@@ -162,6 +172,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         }
     };
     let mut slowest_write = Duration::ZERO;
+    // Only the transfer ends. The other branches run beside it, and panic at a violation.
     tokio::select! {
         biased;
         () = transfer => {}
@@ -170,7 +181,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
     }
     let elapsed = started_at.elapsed();
     let sent_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
-    assert_eq!(cluster.term().await, term, "Raft has held an election");
+    assert_eq!(cluster.term().await, term_before, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
         rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         check_partial_batch_is_sent(&mut cluster).await;
@@ -186,30 +197,33 @@ async fn run(case: Case, seed: Seed) -> Measurement {
 
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
 async fn diverge_far_node(cluster: &mut Cluster) {
-    cluster.stop(1).await;
+    cluster.stop(FIRST_NODE).await;
     let partition_manager = open_manager(cluster.far_client()).await;
     let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
     for _ in 0..DIVERGED_RECORDS {
         producer.send(Record::default()).await.expect("the far node takes a record");
     }
-    let mut consumer = Consumer::new(partition_manager, TOPIC, 0, StartAt::Earliest);
+    let only_partition = 0;
+    let mut consumer = Consumer::new(partition_manager, TOPIC, only_partition, StartAt::Earliest);
     let end = consumer.offsets().await.expect("the far node leads").high_watermark;
     consumer.delete_before(end).await.expect("the records are deleted");
     cluster.stop(FAR_NODE).await;
-    cluster.start_node(1).await;
-    cluster.elect_uncleanly(1).await;
+    cluster.start_node(FIRST_NODE).await;
+    cluster.elect_uncleanly(FIRST_NODE).await;
 }
 
-/// Kills the follower, and checks that a partial batch follows a full one that cannot commit.
+/// Kills the follower, and checks that a partial batch reaches the leader although the full batch before it cannot commit.
+///
+/// It uses the topic that [`rejoin::check`] has created, which node 1 leads and the far node follows.
 async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     let settings =
         ProducerSettings { timeout: Duration::from_secs(4), batch_bytes: 100, ..ProducerSettings::default() };
     let producer = Producer::new(open_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
-    // The records and deletions of the previous check may still be on their way.
+    // The records and deletions of the rejoin check may still be on their way. Wait until the count is stable for a second.
     let mut records_before = 0;
-    while cluster.records(1) != records_before {
-        records_before = cluster.records(1);
+    while cluster.record_count(FIRST_NODE) != records_before {
+        records_before = cluster.record_count(FIRST_NODE);
         sleep(Duration::from_secs(1)).await;
     }
     cluster.kill(FAR_NODE);
@@ -217,11 +231,12 @@ async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
         sleep(Duration::from_millis(100)).await;
         producer.send(Record::default()).await
     };
-    let full_batch_record = Record { key: None, value: vec![7; settings.batch_bytes].into() };
+    let full_batch_record = Record { key: None, value: vec![FILLER_BYTE; settings.batch_bytes].into() };
     let both_sends = async { tokio::join!(producer.send(full_batch_record), send_partial_batch) };
     timeout(settings.timeout / 3, both_sends).await.expect_err("nothing commits without the follower");
+    // Each of the two batches has one record.
     assert_eq!(
-        cluster.records(1) - records_before,
+        cluster.record_count(FIRST_NODE) - records_before,
         2,
         "a partial batch waits for the commit of the one before it"
     );
@@ -241,19 +256,22 @@ async fn produce(partition_manager: Arc<PartitionManager>, case: Case) {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, TOPIC, settings));
     let mut sends = JoinSet::new();
-    let value = Bytes::from(vec![7; to_usize(case.record_bytes)]);
+    let value = Bytes::from(vec![FILLER_BYTE; to_usize(case.record_bytes)]);
+    // Each partition has this many callers, each of which has one record in flight at a time.
     let caller_count = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partition_count))
         .clamp(1, case.records_per_partition());
-    for (caller, partition) in (0..caller_count)
-        .flat_map(|caller| (0..case.partition_count).map(move |partition| (caller, partition)))
-    {
-        let producer = Arc::clone(&producer);
-        let record = Record { key: None, value: value.clone() };
-        sends.spawn(async move {
-            for _ in 0..(case.records_per_partition() - caller).div_ceil(caller_count) {
-                producer.send_to(partition, record.clone()).await.expect("a record is written");
-            }
-        });
+    for caller in 0..caller_count {
+        // The callers of a partition share its records evenly. The first ones also take the remainder.
+        let record_count = (case.records_per_partition() - caller).div_ceil(caller_count);
+        for partition in 0..case.partition_count {
+            let producer = Arc::clone(&producer);
+            let record = Record { key: None, value: value.clone() };
+            sends.spawn(async move {
+                for _ in 0..record_count {
+                    producer.send_to(partition, record.clone()).await.expect("a record is written");
+                }
+            });
+        }
     }
     sends.join_all().await;
 }

@@ -12,7 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
-use super::cluster::{Cluster, FAR_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_manager};
+use super::cluster::{
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_manager,
+};
 use super::quiet;
 
 /// Number of partitions of a topic that accepts no records.
@@ -27,29 +29,24 @@ const BUDGET_BYTES: u64 = 32 * 1024 * 1024;
 impl Neighbor {
     /// Creates the neighbor's topic, and the conditions that the neighbor stands for.
     pub(super) async fn prepare(self, cluster: &mut Cluster) {
-        let assignments =
-            |partition_count: u32, hosts: &[u8]| (0..partition_count).map(|_| hosts.to_vec()).collect();
+        let (partition_count, replicas) = match self {
+            Neighbor::Quiet => (quiet::PARTITION_COUNT, vec![FIRST_NODE]),
+            Neighbor::OutOfSync => (BLOCKED_PARTITIONS, vec![FIRST_NODE, FAR_NODE]),
+            Neighbor::Overloaded => (BLOCKED_PARTITIONS, vec![OVERLOADED_NODE]),
+            Neighbor::Stalled(partition_count) => (partition_count, vec![FIRST_NODE]),
+        };
+        let min_in_sync = if self == Neighbor::OutOfSync { 2 } else { 1 };
+        cluster
+            .create_with_replicas(NEIGHBOR_TOPIC, vec![replicas; to_usize(partition_count)], min_in_sync)
+            .await;
         match self {
-            Neighbor::Quiet => cluster.create_with_replicas(NEIGHBOR_TOPIC, assignments(2, &[1]), 1).await,
+            Neighbor::Quiet | Neighbor::Overloaded => {}
             Neighbor::OutOfSync => {
-                cluster
-                    .create_with_replicas(NEIGHBOR_TOPIC, assignments(BLOCKED_PARTITIONS, &[1, FAR_NODE]), 2)
-                    .await;
                 cluster.stop(FAR_NODE).await;
-                // By then, the node is fenced.
+                // Wait until the node is fenced.
                 sleep(Duration::from_secs(15)).await;
             }
-            Neighbor::Overloaded => {
-                cluster
-                    .create_with_replicas(
-                        NEIGHBOR_TOPIC,
-                        assignments(BLOCKED_PARTITIONS, &[OVERLOADED_NODE]),
-                        1,
-                    )
-                    .await
-            }
-            Neighbor::Stalled(partition_count) => {
-                cluster.create_with_replicas(NEIGHBOR_TOPIC, assignments(partition_count, &[1]), 1).await;
+            Neighbor::Stalled(_) => {
                 let bytes = to_usize(BACKLOG_BYTES / partition_count);
                 write_to_each(open_manager(cluster.near_client()).await, partition_count, bytes)
                     .join_all()
@@ -70,6 +67,7 @@ impl Neighbor {
             Neighbor::Quiet => quiet::start(cluster, partition_manager, case).await,
             Neighbor::OutOfSync | Neighbor::Overloaded => {
                 let writers = write_to_each(partition_manager, BLOCKED_PARTITIONS, BLOCKED_BYTES);
+                // This is time enough to send all of these records more than twice.
                 sleep(case.transmission_time(8_000_000) + case.round_trip * 20).await;
                 writers
             }
@@ -84,18 +82,20 @@ impl Neighbor {
                 )
                 .await;
                 let member = member.expect("the member joins");
+                // A member that ignores its budget has time to exceed it by a quarter.
                 sleep(
                     case.transmission_time(BUDGET_BYTES * 5 / 4)
                         + Duration::from_secs(5)
                         + case.round_trip * 60,
                 )
                 .await;
-                // The member holds no more than has crossed the link.
+                // The bytes that have crossed the link are an upper bound of what the member holds. At least 1 MiB shows that it reads.
                 let received_bytes = cluster.wire.sent_bytes(to_far) - sent_before;
                 assert!(
                     (1 << 20..BUDGET_BYTES).contains(&received_bytes),
                     "a member has received {received_bytes} bytes"
                 );
+                // This task keeps the member in its group.
                 JoinSet::from_iter([async move {
                     let _member = member;
                     core::future::pending().await
@@ -113,7 +113,7 @@ fn write_to_each(
 ) -> JoinSet<()> {
     let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
     let producer = Arc::new(Producer::new(partition_manager, NEIGHBOR_TOPIC, settings));
-    let value = Bytes::from(vec![7; bytes]);
+    let value = Bytes::from(vec![FILLER_BYTE; bytes]);
     let write = |partition| {
         let producer = Arc::clone(&producer);
         let record = Record { key: None, value: value.clone() };

@@ -12,8 +12,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
-use super::cluster::{Cluster, NEIGHBOR_TOPIC, TOPIC, address, open_manager};
+use super::cluster::{Cluster, FILLER_BYTE, NEIGHBOR_TOPIC, SECOND_NODE, TOPIC, address, open_manager};
 use crate::components::wire::Wire;
+
+pub(super) const PARTITION_COUNT: u32 = 2;
+const SMALL_RECORDS_PARTITION: u32 = 0;
+const LARGE_RECORD_PARTITION: u32 = 1;
+/// Size of the value of an empty record.
+const EMPTY_BYTES: u64 = 0;
 
 /// Starts the producers and consumers of the topic.
 pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
@@ -42,7 +48,9 @@ struct QuietTopic {
 impl QuietTopic {
     /// Returns the bytes that the connection of node 2 has sent in the direction of the transfer.
     fn bytes_of_second_node(&self) -> u64 {
-        self.wire.sent_bytes_of(self.case.transfer != Transfer::Produce, address(2, 0).ip())
+        let to_far = self.case.transfer != Transfer::Produce;
+        let any_port = 0;
+        self.wire.sent_bytes_of(to_far, address(SECOND_NODE, any_port).ip())
     }
 
     /// Checks that a call for a record of some bytes waits for no more than the smallest window and two batches. A large
@@ -53,8 +61,9 @@ impl QuietTopic {
         call.await;
         let elapsed = started_at.elapsed();
         let other_bytes = self.bytes_of_second_node() - sent_before;
-        let transmission_time =
-            self.case.transmission_time((3 * BATCH_BYTES + 2 * bytes) * 11 / 10 + other_bytes);
+        let queued_bytes = 3 * BATCH_BYTES + 2 * bytes;
+        // The limit has a margin of 10%, and node 2 shares the link.
+        let transmission_time = self.case.transmission_time(queued_bytes * 11 / 10 + other_bytes);
         let time_limit = Duration::from_millis(350) + self.case.round_trip * 3 + transmission_time;
         assert!(
             elapsed <= time_limit,
@@ -65,22 +74,34 @@ impl QuietTopic {
     async fn exchange_small_records(self, partition_manager: Arc<PartitionManager>) {
         let producer =
             Producer::new(Arc::clone(&partition_manager), NEIGHBOR_TOPIC, ProducerSettings::default());
-        let mut consumer =
-            Consumer::new(partition_manager, NEIGHBOR_TOPIC, 0, StartAt::Offset(Offset::default()));
+        let mut consumer = Consumer::new(
+            partition_manager,
+            NEIGHBOR_TOPIC,
+            SMALL_RECORDS_PARTITION,
+            StartAt::Offset(Offset::default()),
+        );
         loop {
             sleep(Duration::from_millis(300)).await;
-            self.assert_prompt("written", 0, write(&producer, 0, 0)).await;
-            self.assert_prompt("read", 0, read(&mut consumer)).await;
+            self.assert_prompt(
+                "written",
+                EMPTY_BYTES,
+                write(&producer, SMALL_RECORDS_PARTITION, EMPTY_BYTES),
+            )
+            .await;
+            self.assert_prompt("read", EMPTY_BYTES, read(&mut consumer)).await;
         }
     }
 
     /// Passes a small and then a large record to a consumer at the end of its partition.
     async fn pass_large_record(self, writer: Arc<PartitionManager>, reader: Arc<PartitionManager>) {
         let producer = Producer::new(writer, NEIGHBOR_TOPIC, ProducerSettings::default());
-        let mut consumer = Consumer::new(reader, NEIGHBOR_TOPIC, 1, StartAt::Offset(Offset::default()));
+        let mut consumer =
+            Consumer::new(reader, NEIGHBOR_TOPIC, LARGE_RECORD_PARTITION, StartAt::Offset(Offset::default()));
         timeout(self.first_round_time(), read(&mut consumer)).await.expect_err("the partition is empty");
         for bytes in [100, BATCH_BYTES] {
-            let write_and_read = async { _ = tokio::join!(write(&producer, 1, bytes), read(&mut consumer)) };
+            let write_and_read = async {
+                _ = tokio::join!(write(&producer, LARGE_RECORD_PARTITION, bytes), read(&mut consumer))
+            };
             self.assert_prompt("written and read", bytes, write_and_read).await;
         }
     }
@@ -91,7 +112,7 @@ impl QuietTopic {
         let mut consumer = Consumer::new(partition_manager, TOPIC, 0, StartAt::Earliest);
         let deletion =
             async { _ = consumer.delete_before(Offset::new(1)).await.expect("a deletion is committed") };
-        self.assert_prompt("deleted", 0, deletion).await;
+        self.assert_prompt("deleted", EMPTY_BYTES, deletion).await;
     }
 
     /// Returns a time in which each busy partition has had its first batch.
@@ -101,7 +122,7 @@ impl QuietTopic {
 }
 
 async fn write(producer: &Producer, partition: u32, bytes: u64) {
-    let record = Record { key: None, value: vec![7; to_usize(bytes)].into() };
+    let record = Record { key: None, value: vec![FILLER_BYTE; to_usize(bytes)].into() };
     producer.send_to(partition, record).await.expect("a quiet topic takes a record");
 }
 

@@ -6,6 +6,7 @@
 
 mod world;
 
+use core::ops::Range;
 use core::time::Duration;
 
 use rivven_cluster::id::NodeId;
@@ -24,6 +25,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Number of requests of a flood that must succeed.
 const FLOOD_SERVED_MIN: u64 = 4096;
+
+/// Size of a value in the scenarios in which it does not matter.
+const SMALL_VALUE_BYTES: usize = 10;
 
 /// Causes a disturbance, and checks its deadlines.
 type Disturbance = fn(&mut World);
@@ -47,7 +51,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if verbose {
         println!("{name}");
     }
-    // An earlier run on this thread may have ended in the middle of a step.
+    // Reset the thread's counter of effort, because an earlier run may have ended in the middle of a step.
     _ = rivven_cluster::effort::take();
     let violation = caught(|| disturbance(&mut World::start(rng, limits))).err();
     Outcome { trace: 0, marks: MarkCounts([(name, 1)].into()), violation }
@@ -83,8 +87,8 @@ impl World {
     }
 
     /// Lets a random time pass without requests.
-    fn idle(&mut self, micros_min: u64, micros_max: u64) {
-        let duration = Duration::from_micros(self.rng.between(micros_min, micros_max));
+    fn idle_micros(&mut self, range: Range<u64>) {
+        let duration = Duration::from_micros(self.rng.between(range.start, range.end));
         self.run_for(duration);
     }
 }
@@ -108,7 +112,7 @@ fn constant_reads(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);
     for key in 0..4 {
-        world.write(leader, key, 10);
+        world.write(leader, key, SMALL_VALUE_BYTES);
     }
     let reconnect_at = world.processes.now + SECOND / 10;
     let leader_applied = world.processes.applied(leader);
@@ -118,7 +122,7 @@ fn constant_reads(world: &mut World) {
             world.isolated_nodes.clear();
         }
         world.send_request(leader, get());
-        world.idle(1, 200);
+        world.idle_micros(1..200);
     }
 }
 
@@ -126,14 +130,14 @@ fn quiet_commit(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
     let two_round_trips = world.latency * 4 + SYNC_TIME;
     for key in 0..10 {
-        world.idle(20_000, 100_000);
-        world.write(leader, key, 10);
+        world.idle_micros(20_000..100_000);
+        world.write(leader, key, SMALL_VALUE_BYTES);
         assert!(
             world.run_until_caught_up(follower, leader, two_round_trips),
             "a follower learns of a commit late"
         );
         for _ in 0..2 {
-            world.write(leader, key, 10);
+            world.write(leader, key, SMALL_VALUE_BYTES);
         }
         assert!(
             world.send_and_await_success(follower, get(), two_round_trips),
@@ -147,7 +151,8 @@ fn busy_commits(world: &mut World) {
     let until = world.processes.now + SECOND;
     let heartbeats_before = world.heartbeat_count;
     while world.processes.now < until {
-        world.write(leader, 0, 10);
+        let key = 0;
+        world.write(leader, key, SMALL_VALUE_BYTES);
     }
     // Each of the two followers gets twenty periodic heartbeats, and one for the first commit. One more is tolerated.
     let heartbeat_count = world.heartbeat_count - heartbeats_before;
@@ -161,7 +166,7 @@ fn busy_commits(world: &mut World) {
 
 fn pause(world: &mut World) {
     for _ in 0..10 {
-        world.idle(3_000_000, 4_000_000);
+        world.idle_micros(3_000_000..4_000_000);
         let [leader, followers @ ..] = world.leader_and_followers();
         let soft_state = world.processes.node(leader).standing();
         let pause = Duration::from_millis(world.rng.between(100, 900));
@@ -185,9 +190,9 @@ fn pause(world: &mut World) {
     }
 }
 
-/// Returns the leader, the follower that receives a snapshot, and the other follower.
+/// Lets a follower miss a state of 8 to 15 MiB, and receive a part of its snapshot. Only the leader has compacted its log.
 ///
-/// Lets a follower miss a state of 8 to 15 MiB, and receive a part of it. Only the leader has removed these entries.
+/// Returns the leader, the follower that receives the snapshot, and the other follower.
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.leader_and_followers();
     world.isolated_nodes.insert(follower);

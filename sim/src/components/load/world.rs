@@ -20,9 +20,11 @@ use crate::components::driver::{Driver, Processes, Work, config, recipient, thre
 
 /// Time that each input takes, beside the effort that the node reports.
 const INPUT_COST: Duration = Duration::from_micros(1);
+/// Longest time that one turn of a node may take.
 const STEP_MAX: Duration = Duration::from_millis(20);
-/// Time that a task of the store takes, and a job such as encoding the largest state.
+/// Time that a task of the store takes.
 pub(super) const SYNC_TIME: Duration = Duration::from_micros(300);
+/// Time that a job takes, such as encoding the largest state.
 const JOB_TIME: Duration = Duration::from_millis(15);
 
 pub(super) struct World {
@@ -73,6 +75,7 @@ impl World {
     /// Returns the leader, and then the followers.
     pub(super) fn leader_and_followers(&self) -> [NodeId; 3] {
         let mut nodes = three_node_ids();
+        // Only the leader has committed in its term, and `false` sorts first.
         nodes.sort_by_key(|id| !self.processes.node(*id).has_committed_in_its_term());
         nodes
     }
@@ -134,6 +137,7 @@ impl Driver for World {
     }
 
     fn end_turn(&mut self, id: NodeId, input_count: u32) {
+        // Handling the timers costs as much as one more input.
         let elapsed = INPUT_COST * (input_count + 1) + effort::UNIT * saturating_u32(effort::take());
         assert!(elapsed <= STEP_MAX, "one step of node {id} takes {elapsed:?}");
         self.processes.process_mut(id).busy_until = self.processes.now + elapsed;

@@ -19,6 +19,7 @@ use crate::cluster::checkers::transactions::{Applied, Model, matches_model};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
+/// The keys that every run uses. Those that begin with `rivven/` are system keys.
 const FIXED_KEYS: [&str; 8] =
     ["a", "a/1", "a/2", "b/a key that is longer than most", "rivven/a", "rivven/b", "s", "z"];
 /// Number of `Query::Held` in the wire format. Only the library can construct that variant.
@@ -27,7 +28,7 @@ const HELD_QUERY_TAG: u8 = 4;
 const QUERY_PREFIX_BYTES: usize = 16;
 /// Size of the largest ephemeral value that a node with a full disk still stores.
 const SMALL_VALUE_BYTES_MAX: usize = 1024;
-/// Below this feature level, a scan in a transaction may fail to undo an entry that ended a session, as in earlier releases.
+/// Below this feature level, a transaction's scan at a past index may fail to undo a later entry that ended a session.
 const EXACT_SCANS_LEVEL: u16 = 6;
 
 #[derive(Default)]
@@ -44,7 +45,8 @@ impl KeyValueChecker {
     pub(super) fn new(rng: &mut Stream) -> KeyValueChecker {
         let mut keys = Vec::from(FIXED_KEYS.map(Bytes::from));
         let mut values = Vec::from(["", "1", "2"].map(Bytes::from));
-        // One very long key or one large value reaches the limits on the size of a page.
+        // One very long key or one large value reaches the limits on the size of a page. In the other runs, one value is just
+        // above `SMALL_VALUE_BYTES_MAX`.
         match rng.below(64) {
             0 => keys.push(vec![b'A'; kv::SCANNED_BYTES_MAX].into()),
             1 => values.push(vec![0; 4_200_000].into()),
@@ -60,6 +62,7 @@ impl KeyValueChecker {
         let mut transaction = match rng.below(40) {
             0..=7 => return Command::Put { key, value }.encode(),
             8..=15 => Transaction::new().when(key, Test::Value(value)).otherwise(self.random_operation(rng)),
+            // Two more operations make this transaction exceed the limit.
             16 => Transaction {
                 then: vec![Operation::delete("z"); kv::OPERATIONS_MAX - 1],
                 ..Transaction::new()
@@ -87,7 +90,7 @@ impl KeyValueChecker {
         Scan { range: random_range(rng), limit: below(rng, 6), at: self.random_index(rng) }
     }
 
-    /// Draws the index of a recent write since the history began.
+    /// Draws the index of one of the last ten changes, but none before the start of the history. `None` if there is no such change.
     fn random_index(&self, rng: &mut Stream) -> Option<LogIndex> {
         let recent_change = self.model.changes.iter().nth_back(below(rng, 10))?;
         let history_start = self.model.first?;
@@ -106,6 +109,7 @@ impl KeyValueChecker {
         let reads_history =
             operations.iter().any(|operation| matches!(operation, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(result, Err(Refusal::Compacted(_))) {
+            // The model never compacts its history, so it skips the transaction and only records the feature level.
             self.model.level = applied.level;
             return;
         }
@@ -120,7 +124,8 @@ impl KeyValueChecker {
                 && let Some(at) = &scan.at
                 && let Outcome::Scanned(page) = actual_outcome
             {
-                if context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end {
+                let is_exact = context.feature_level >= EXACT_SCANS_LEVEL || *at >= self.last_session_end;
+                if is_exact {
                     self.check_page(scan, page);
                 }
                 // Scans of the past are left to `check_page`, so `matches_model` must not compare this outcome.
@@ -167,13 +172,14 @@ impl KeyValueChecker {
     /// Checks the first page of the keys that sessions hold.
     fn check_ephemeral_keys(&self, query_prefix: &[u8], machine: &dyn StateMachine) {
         let mut expected = Vec::new();
-        for (key, (entry, _)) in &self.model.keys {
+        for (key, (entry, _version)) in &self.model.keys {
             if let Some(session) = entry.session {
                 expected.push((session, key.clone()));
             }
         }
         expected.sort();
         expected.truncate(Knob::ScanKeys.or(kv::SCANNED_MAX));
+        // A page ends with the key that reaches its limit of bytes.
         if let Some(long_key_position) =
             expected.iter().position(|(_, key)| key.len() >= kv::SCANNED_BYTES_MAX)
         {
@@ -225,7 +231,7 @@ impl KeyValueChecker {
             expected_changes.is_empty(),
             "whether {watch:?} returns no change"
         );
-        // A large answer leaves the earlier values out.
+        // A large answer omits the value that each key had before its change, so only the rest is compared.
         let effect = |change: &Change<Entry>| (change.at, change.key.clone(), change.after.clone());
         let covered_changes = expected_changes.into_iter().filter(|change| change.at <= until).map(effect);
         assert!(
@@ -260,9 +266,11 @@ impl KeyValueChecker {
 /// Checks that a node with a full disk refuses every transaction that stores a persistent key, or a large ephemeral one.
 pub(super) fn check_growth(command: &[u8], machine: &dyn StateMachine) {
     let Some(Transaction { then, .. }) = decode_transaction(command) else { return };
-    let must_report_growth = then
-        .iter()
-        .any(|operation| matches!(operation, Operation::Put { value, is_held, .. } if !is_held || value.len() > SMALL_VALUE_BYTES_MAX));
+    let needs_space = |operation: &Operation| {
+        let Operation::Put { value, is_held: is_ephemeral, .. } = operation else { return false };
+        !is_ephemeral || value.len() > SMALL_VALUE_BYTES_MAX
+    };
+    let must_report_growth = then.iter().any(needs_space);
     assert!(!must_report_growth || machine.grows(command), "a transaction grows the state unnoticed");
 }
 

@@ -28,6 +28,7 @@ pub(super) enum Call {
 }
 
 impl Replica {
+    /// Returns the version of the application that is in force. It is 1 until the log names one.
     pub(super) fn version(&self) -> u16 {
         self.state.rules().map_or(1, |rules| rules.version)
     }
@@ -64,11 +65,14 @@ impl Replica {
                 "an intact snapshot was refused"
             );
         }
+        // A decoded state of another type must be refused.
+        let foreign_version = 1;
         let foreign_machines: [&dyn StateMachine; 2] =
             [&KeyValue::default(), &WithMap::new(KeyValue::default())];
         for foreign_machine in foreign_machines {
             let decoder = foreign_machine.decoder().expect("the key-value store has a decoder");
-            let mut decoded = decoder.decode(1, &foreign_machine.snapshot()).expect("the snapshot is intact");
+            let mut decoded =
+                decoder.decode(foreign_version, &foreign_machine.snapshot()).expect("the snapshot is intact");
             assert!(!self.machine.exchange(&mut decoded), "the state of another type was installed");
         }
     }

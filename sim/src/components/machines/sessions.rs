@@ -15,6 +15,7 @@ use crate::components::MarkCounts;
 /// The model of a client session.
 #[derive(Default)]
 pub(super) struct Session {
+    /// The caller that opened the session, if its entry named one.
     pub(super) owner: Option<CallerInfo>,
     pub(super) lifetime: Duration,
     pub(super) expires_at: ClusterTime,
@@ -44,6 +45,7 @@ impl Session {
     pub(super) fn is_live(&self, now: ClusterTime) -> bool {
         !self.is_ended && now < self.expires_at
     }
+
     /// Checks the result of a request against the model, and updates the model.
     pub(super) fn check(
         &mut self,
@@ -71,6 +73,7 @@ impl Session {
         if let Some(owner) = self.owner
             && let Some(caller_info) = request.caller_info
         {
+            // Callers without names may use each other's sessions, unless the user is restricted.
             let are_unnamed = owner.caller.name().is_none() && caller_info.caller.name().is_none();
             let is_shared = !caller_info.is_restricted && are_unnamed;
             assert!(
@@ -92,6 +95,7 @@ impl Session {
             return;
         }
         assert!(self.answers.get(&sequence) == Some(answer), "{request:?} got another answer than before");
+        // The session still had this answer, so it also retains all later ones.
         let retained_sizes: Vec<usize> =
             self.answers.range(sequence..).map(|(_, answer)| answer.len()).collect();
         assert!(

@@ -32,7 +32,9 @@ const WATCH_SUFFIX: u8 = 1;
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Counter {
     pub(super) total: u64,
+    /// Cluster time at which the timer fires. Each command sets it.
     pub(super) deadline: Option<Duration>,
+    /// Index of the last command.
     pub(super) changed_index: LogIndex,
     /// Whether the counter tells the node which keys have changed.
     pub(super) reports_keys: bool,
@@ -57,6 +59,7 @@ impl Number {
 impl Replicated for Counter {
     type Command = Number;
     type Answer = u64;
+    /// The total that the client has seen. A watch waits until the total differs.
     type Query = u64;
     type Reply = u64;
 
@@ -108,7 +111,9 @@ impl Replicated for Counter {
 
 /// The expected total. It also serves the same requests as a database would.
 #[derive(Default)]
-pub(super) struct CounterModel(u64);
+pub(super) struct CounterModel {
+    total: u64,
+}
 
 impl DatabaseApi for CounterModel {
     type Command = Number;
@@ -149,10 +154,11 @@ pub(super) fn random_command(rng: &mut Stream) -> Bytes {
 
 impl CounterModel {
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
+        // Each level of a `Number` takes one byte, and the drawn depths are either far below the limit or above it.
         let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED_LEVEL;
         if !is_too_deep {
             let database_result =
-                CounterModel::serve_command(context, command, |number| Ok(self.0 + number.value()));
+                CounterModel::serve_command(context, command, |number| Ok(self.total + number.value()));
             assert_eq!(
                 database_result.ok().as_deref(),
                 Some(answer),
@@ -164,8 +170,8 @@ impl CounterModel {
                 CommandResult::TooEarly(context.version)
             }
             [_version_min, successors @ .., ZERO] if !successors.contains(&ZERO) && !is_too_deep => {
-                self.0 += to_u64(successors.len());
-                CommandResult::Answer(self.0)
+                self.total += to_u64(successors.len());
+                CommandResult::Answer(self.total)
             }
             _ => CommandResult::Malformed,
         };
@@ -173,17 +179,18 @@ impl CounterModel {
     }
 
     pub(super) fn check_query(&self, rng: &mut Stream, machine: &dyn StateMachine) {
-        let seen_total = self.0 + rng.below(2);
+        let seen_total = self.total + rng.below(2);
+        // The suffix is `WATCH_SUFFIX` or one of its neighbors, and half of the queries lose their last byte.
         let suffix = rng.below(3);
         let mut query = codec::encode(&(seen_total, suffix));
         let dropped_bytes = below(rng, 2);
         query.truncate(query.len() - dropped_bytes);
-        let database_result = CounterModel::serve_query(&query, |_| Ok(self.0));
+        let database_result = CounterModel::serve_query(&query, |_| Ok(self.total));
         assert_eq!(database_result.ok(), Some(machine.query(&own_query(&query))), "wrong reply to {query:?}");
     }
 
     /// Returns a query that waits for the next change.
     pub(super) fn watch(&self) -> Bytes {
-        own_query(&codec::encode(&(self.0, WATCH_SUFFIX)))
+        own_query(&codec::encode(&(self.total, WATCH_SUFFIX)))
     }
 }

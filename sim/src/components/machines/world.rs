@@ -62,6 +62,7 @@ pub(super) struct World {
     pub(super) marks: MarkCounts,
     /// Index of the last applied entry.
     index: LogIndex,
+    /// The cluster time that the next entry carries.
     time: ClusterTime,
     /// First version of the application that has the key-value store.
     store_version_min: u16,
@@ -75,12 +76,15 @@ pub(super) struct World {
     restored_replica: Replica,
     store_checker: KeyValueChecker,
     counter_model: CounterModel,
+    /// The model of each session that was ever opened, by its ID.
     sessions: SortedMap<LogIndex, Session>,
+    /// The model of the join tokens and admissions.
     enrollment: Enrollment,
 }
 
 impl World {
     pub(super) fn new(mut rng: Stream, verbose: bool) -> World {
+        // The application begins with both parts, or gains one of them in version 2.
         let (store_version_min, counter_version_min) = *pick(&mut rng, &[(1, 1), (1, 2), (2, 1)]);
         let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
         let machine =
@@ -126,7 +130,7 @@ impl World {
     fn random_knobs(&mut self) -> Knobs {
         let mut lowered_knobs = Vec::new();
         for knob in KNOBS {
-            // Groups of changes are merged until half of their limit remains, which must not be 0.
+            // Groups of changes are merged down to half of their limit, so that limit must be at least 2.
             let lowest_limit = if knob == Knob::ChangeGroups { 2 } else { 1 };
             let limit = *pick(&mut self.rng, &[KNOB_UNSET, KNOB_UNSET, lowest_limit, 2, 4]);
             if let Some(limit) = NonZeroU16::new(limit) {
@@ -170,7 +174,7 @@ impl World {
         }
     }
 
-    /// Lets the log index jump ahead.
+    /// Lets the log index jump ahead by up to about four million.
     fn skip_indexes(&mut self) {
         self.index = LogIndex::new(self.index.value() + self.rng.below(1 << 22));
     }
@@ -237,17 +241,17 @@ impl World {
     /// Applies a change of the join tokens or admissions to the replicas and to the model.
     fn apply_enrollment(&mut self, change: EnrollmentChange) {
         self.apply_control(entries::ENROLL, &change);
-        let previous_admitted_id = self.enrollment.last;
+        let highest_admitted_id_before = self.enrollment.last;
         let has_capacity = self.enrollment.apply(self.time.elapsed(), change);
         self.marks.add(Mark::EnrollmentFull, u64::from(!has_capacity));
-        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > previous_admitted_id));
+        self.marks.add(Mark::Admitted, u64::from(self.enrollment.last > highest_admitted_id_before));
     }
 
     fn open_session(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
         let is_full = self.reference_replica.state.sessions() >= Knob::Sessions.or(SESSIONS_MAX);
-        // At the earlier levels, a full table evicts a session. At the later ones, it refuses the new session.
+        // Below the feature level `SESSIONS_END`, a full table evicts a session. From that level on, it refuses the new session.
         let evicts_session = is_full && self.reference_replica.feature_level() < SESSIONS_END;
         if evicts_session {
             for session in self.sessions.values_mut() {
@@ -293,11 +297,8 @@ impl World {
             _ => next_sequence,
         };
         let releases_answers = self.rng.chance(1, 10);
-        let ticket = Ticket {
-            session: id,
-            number: sequence,
-            oldest: if releases_answers { next_sequence } else { 0 },
-        };
+        let oldest_needed_sequence = if releases_answers { next_sequence } else { 0 };
+        let ticket = Ticket { session: id, number: sequence, oldest: oldest_needed_sequence };
         let command = if has_command { self.random_command() } else { Bytes::new() };
         let applied =
             self.apply(&with_caller_info(caller_info, Proposal::Once { ticket, command }.seal(self.time)));
@@ -323,6 +324,7 @@ impl World {
     fn apply(&mut self, entry: &[u8]) -> Applied {
         let previous_index = self.index;
         let watch = self.random_watch();
+        // The prefix of the keys that the watch waits for. `None` if it does not wait.
         let watched_prefix = self.restored_replica.machine.waits_for(&watch);
         self.index = previous_index.next();
         let at = Position { index: self.index, term: Term::new(1) };
@@ -343,6 +345,7 @@ impl World {
         );
         let (applied, calls) = result;
         assert!(applied != Applied::Malformed, "entry {} was not understood", at.index);
+        // An entry causes several calls if it ends a session beside its command, or ends several sessions.
         let has_several_calls = calls.len() > 1;
         for call in calls {
             self.check_call(entry, call);
@@ -378,6 +381,7 @@ impl World {
     }
 
     fn check_call(&mut self, entry: &[u8], call: Call) {
+        // The wrapped empty command is just the prefix that routes a command to the counter.
         let counter_prefix = own_command(b"");
         match call {
             Call::Command { context, command, answer } if command.starts_with(&counter_prefix) => {
@@ -417,6 +421,7 @@ impl World {
         if newest_ids.is_empty() { None } else { Some(*pick(&mut self.rng, &newest_ids)) }
     }
 
+    /// Draws the caller that an entry names. `None` stands for an entry without one, as all are below `ACCESS_CONTROL`.
     fn random_caller_info(&mut self) -> Option<CallerInfo> {
         let name = *pick(&mut self.rng, &["a.client", "b.client", "c.operator", "client", "operator"]);
         let caller_info = CallerInfo {
@@ -438,7 +443,7 @@ impl World {
         }
     }
 
-    /// Draws whether a request is for the key-value store or for the typed state machine.
+    /// Draws whether a request is for the key-value store. Otherwise, it is for the counter.
     fn sample_is_for_store(&mut self) -> bool {
         let version = self.reference_replica.version();
         if version < self.counter_version_min {

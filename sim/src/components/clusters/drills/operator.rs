@@ -13,7 +13,7 @@ use crate::components::clusters::host::{Installation, Succession, address};
 const STEPS: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
 const CONTACT_MILLIS: u64 = 1000;
-/// Time within which they halt after that.
+/// Time within which a superseded node halts after it has contacted its successor.
 const HALT_MILLIS: u64 = 7000;
 /// Downtime of a member after which its recovered copy could pass for its successor.
 const LONG_DOWNTIME_MILLIS: u64 = 4000;
@@ -21,19 +21,25 @@ const LONG_DOWNTIME_MILLIS: u64 = 4000;
 #[derive(Clone, Copy, Debug)]
 enum Action {
     BackUp,
+    /// A new member joins, and an old one is removed.
     Replace,
+    /// A member restarts on another host.
     Move,
     Restart,
     RestartAll,
     /// A member is cut off from the others, but not from the test systems.
     Isolate,
+    /// A test system starts from a backup of production.
     Drill,
+    /// A new node joins a test system.
     JoinDrill,
     /// A test system uses the host of a member that is down.
     BorrowHost,
+    /// Production loses all members but one.
     Disaster,
 }
 
+/// Each action with its weight.
 const ACTIONS: [(Action, usize); 10] = [
     (Action::BackUp, 1),
     (Action::Replace, 4),
@@ -107,7 +113,7 @@ impl Operator<'_> {
         self.site.fleet.pick(&members)
     }
 
-    /// Returns a host without a member, and often a retired one. A test system on it is stopped.
+    /// Returns a host without a member, and stops any test system on it. The host is often *retired*: production has used it before.
     fn vacate_random_host(&mut self) -> u64 {
         let site = &mut *self.site;
         let mut candidates: Vec<u64> = (1..=HOSTS).filter(|host| !site.has_member_on(*host)).collect();
@@ -128,16 +134,22 @@ impl Operator<'_> {
     /// Bootstraps production with all of its members, or with one that the others join.
     fn bootstrap(&mut self) {
         let member_count = self.site.fleet.pick(&[3, 3, 3, 5]);
-        self.highest_node_id = self.site.fleet.pick(&[1, member_count]);
-        let initial_voters: Vec<u64> = (1..=self.highest_node_id).collect();
-        for host in initial_voters.iter().copied() {
-            self.site.start_member(host, self.site.new_node(node_id(host), host, &initial_voters, None));
+        let initial_voter_count = self.site.fleet.pick(&[1, member_count]);
+        // An initial voter has the number of its host as its ID.
+        self.highest_node_id = initial_voter_count;
+        let initial_hosts: Vec<u64> = (1..=initial_voter_count).collect();
+        for host in initial_hosts.iter().copied() {
+            let expected_lineage = None;
+            self.site.start_member(
+                host,
+                self.site.new_node(node_id(host), host, &initial_hosts, expected_lineage),
+            );
         }
         self.site.wait_for("it has a lineage", |site| {
-            site.production_lineage = site.fleet.node(1).lineage();
+            site.production_lineage = site.fleet.node(initial_hosts[0]).lineage();
             site.production_lineage.is_some()
         });
-        for host in self.highest_node_id + 1..=member_count {
+        for host in initial_voter_count + 1..=member_count {
             self.join(host);
         }
         self.site.check_service();
@@ -187,6 +199,7 @@ impl Operator<'_> {
 
     fn isolate(&mut self, member: NodeId) {
         let site = &mut *self.site;
+        // All other members form one side of the partition, so the test systems are on the side of this member.
         site.fleet.isolated_hosts =
             site.members.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
         let duration_millis = site.fleet.pick(&[2000, 3600, 6000]);
@@ -251,7 +264,8 @@ impl Operator<'_> {
         fleet.begin_generation(&mut installation, succession, is_independent);
         fleet.install(host, installation);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
-        self.site.takeover.add_test_system(lineage, succession == Succession::Recover);
+        let is_recovered = succession == Succession::Recover;
+        self.site.takeover.add_test_system(lineage, is_recovered);
         self.site.marks.add(Mark::Independent, is_independent.into());
         self.site.marks.add(Mark::RetiredHost, self.site.used_hosts.contains(&host).into());
     }
@@ -322,7 +336,8 @@ impl Operator<'_> {
             self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
         let mut installation = self.site.installation_of(survivor);
         let moves_to_new_host = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
-        // A backup can also be restored on the host of another member, and its own node can then return.
+        // The new generation takes the host of the displaced member, unless it moves. A backup can be restored on the host of any
+        // member. If that is not the survivor, the survivor's original node returns among the lost nodes.
         let displaced_member =
             if succession == Succession::Restore { self.random_member() } else { survivor };
         let host =
@@ -331,8 +346,9 @@ impl Operator<'_> {
         let mut lost_nodes = Vec::new();
         for member in self.member_ids().into_iter().filter(|member| *member != displaced_member) {
             let mut lost_installation = self.site.installation_of(member);
-            // Nodes that have all moved cannot find each other.
-            if !moves_to_new_host && displaced_member == survivor && self.site.fleet.rng.chance(1, 3) {
+            // A lost node may move only if the survivor keeps its address. If both moved, they could not find each other.
+            let survivor_keeps_address = !moves_to_new_host && displaced_member == survivor;
+            if survivor_keeps_address && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
                 lost_installation.config.address = address(new_host);
                 self.site.members.insert(member, new_host);
@@ -365,7 +381,7 @@ impl Operator<'_> {
 
     /// Starts the lost nodes, each on the host that it is paired with, and checks that they halt.
     ///
-    /// They may be resumed, and must then halt again.
+    /// In a second round, the operator may undo their halts. They must then halt again.
     fn restart_lost_nodes(&mut self, lost_lineage: Lineage, mut lost_nodes: Vec<(u64, Installation)>) {
         let site = &mut *self.site;
         let round_count = site.fleet.pick(&[1, 2]);
@@ -378,6 +394,7 @@ impl Operator<'_> {
             }
             site.run_for_millis(CONTACT_MILLIS);
             let mut request_ids = Vec::new();
+            // Each lost node that still runs gets one command per second.
             for _ in 0..HALT_MILLIS / 1000 {
                 request_ids.extend(
                     site.fleet.hosts_of(lost_lineage).into_iter().map(|host| site.fleet.propose(host)),

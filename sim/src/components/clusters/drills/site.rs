@@ -18,9 +18,9 @@ use crate::components::clusters::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
 pub(super) const HOSTS: u64 = 10;
-/// Lowest feature level that records a copy in the log.
+/// Lowest feature level at which production records in its log that a test system is only a copy.
 const COPIES_RECORDED_LEVEL: u16 = 7;
-/// Interval at which the rule is checked, in milliseconds.
+/// Interval at which the members of production are checked, in milliseconds.
 const CHECK_INTERVAL_MILLIS: u64 = 200;
 /// Time in which a sound cluster serves again after a step of its operator, in milliseconds.
 const RECOVERY_TIMEOUT_MILLIS: u64 = 12_000;
@@ -37,6 +37,7 @@ pub(super) struct Site {
     pub(super) stopped_members: BTreeSet<NodeId>,
     /// Hosts that production has used.
     pub(super) used_hosts: BTreeSet<u64>,
+    /// The installation from which each new node is derived.
     template: Installation,
 }
 
@@ -48,7 +49,8 @@ impl Site {
         config.limits.founding_delay = Duration::from_millis(400);
         config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
         config.limits.retained_entries = 2;
-        config.limits.feature_level_max = fleet.pick(&[6, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
+        config.limits.feature_level_max =
+            fleet.pick(&[COPIES_RECORDED_LEVEL - 1, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
         config.partitioning = fleet.rng.chance(1, 4).then(Partitioning::default);
         let binary = Journal { rules: Rules::default(), commands: Vec::new() };
         Site {
@@ -109,7 +111,7 @@ impl Site {
             .collect()
     }
 
-    /// Checks that the directory of each member has the present addresses of all.
+    /// Returns whether the directory of each running member has the present addresses of all members.
     pub(super) fn are_addresses_listed(&self) -> bool {
         self.serving_hosts().into_iter().all(|host| {
             let directory = self.fleet.node(host).cluster_state().directory();
@@ -171,6 +173,7 @@ impl Site {
             false
         });
         self.wait_for("all of its nodes apply a command", |site| {
+            // There is no commit index only if a takeover has ended the previous wait.
             let has_applied = |host| {
                 commit_index.is_none_or(|commit_index| site.fleet.processes.applied(host) >= commit_index)
             };

@@ -21,7 +21,9 @@ struct TestSystem {
     lineage: Lineage,
     /// Whether `recover` has made it, so that its nodes claim the identities of members.
     is_recovered: bool,
-    /// How long production has seen it beside each running member. A gap resets a time below [`COEXISTENCE_MIN`].
+    /// For each member, how long production has seen this system while the member ran.
+    ///
+    /// An interruption resets the time, unless it has reached [`COEXISTENCE_MIN`].
     coexistence: SortedMap<NodeId, Duration>,
 }
 
@@ -40,7 +42,7 @@ impl TakeoverModel {
         self.test_systems.push(TestSystem { lineage, is_recovered, coexistence: SortedMap::new() });
     }
 
-    /// Forgets what production has seen, except beside one member. Below feature level 7, it keeps that only in memory.
+    /// Forgets the coexistence times of all members but one. Below feature level 7, production keeps them only in memory.
     pub(super) fn forget_except(&mut self, member: NodeId) {
         for system in &mut self.test_systems {
             system.coexistence.retain(|node, _| *node == member);
@@ -59,7 +61,7 @@ impl TakeoverModel {
         self.test_systems.iter().any(|system| system.has_identity_of(fleet, member))
     }
 
-    /// Looks at the hosts. `members` has the host of each member of production.
+    /// Updates the coexistence times, and detects a takeover. `members` has the host of each member of production.
     pub(super) fn observe(&mut self, fleet: &Fleet, production: Lineage, members: &SortedMap<NodeId, u64>) {
         let elapsed = fleet.processes.now.saturating_since(self.observed_at);
         self.observed_at = fleet.processes.now;
@@ -103,7 +105,7 @@ impl TestSystem {
     }
 }
 
-/// Checks whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
+/// Returns whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
 fn reaches_any(fleet: &Fleet, host: u64, peer_hosts: &[u64]) -> bool {
     let is_reached = |peer: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*peer));
     peer_hosts.iter().any(|peer| fleet.node(*peer).id() != fleet.node(host).id() && is_reached(peer))
