@@ -79,11 +79,11 @@ pub enum BranchError {
 /// # Errors
 ///
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
-pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
-    let (lost_index, at, lost_input) = find_input(flight, turn.input)?;
+pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
+    let (lost_index, lost_at, lost_input) = find_input(flight, alteration.input)?;
     let mut tracer = ReplayTrace::new(flight, trace);
     let start = tracer.start;
-    let (_, end) = flight.times();
+    let (_, recording_end) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
     let mut disk = Disk::default();
@@ -110,7 +110,7 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
     let (_, recorded_state) = replay_unchanged(flight, flight.steps.len());
     let mut branched = Branched {
         lost: lost_input.clone(),
-        at: at.saturating_since(start),
+        at: lost_at.saturating_since(start),
         divergence: None,
         unread: 0,
         broken: None,
@@ -126,12 +126,12 @@ pub fn branch(flight: &Flight, turn: Turn, trace: &mut Trace) -> Result<Branched
         then: recorded_output,
     });
     let external_inputs = flight.steps[step_index..].iter().filter_map(external_input).collect();
-    let mut world = World { node: player.into_node(), tracer, disk, external_inputs, now };
+    let mut world = BranchWorld { node: player.into_node(), tracer, disk, external_inputs, now };
     let result = caught(|| {
         if let Some(output) = replayed_output {
             world.carry_out(&output);
         }
-        world.run(end.min(now + SPAN_MAX) + turn.then)
+        world.run(recording_end.min(now + SPAN_MAX) + alteration.then)
     });
     branched.broken = result.flatten().err();
     branched.soft_states = [world.node.standing(), recorded_state];
@@ -220,19 +220,19 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Opti
 #[derive(Default)]
 struct Disk {
     /// Pending results, with their times.
-    pending: VecDeque<(Instant, Input)>,
+    pending_results: VecDeque<(Instant, Input)>,
     /// Number of reads that have returned no records.
     unread: usize,
 }
 
 impl Disk {
     /// Starts an operation of the node.
-    fn start_operation(&mut self, now: Instant, output: &Output, build: impl FnOnce() -> Bytes) {
+    fn start_operation(&mut self, now: Instant, output: &Output, build_snapshot: impl FnOnce() -> Bytes) {
         let result = match output {
             Output::Write(batch) => Input::Written(batch.id),
             Output::Read { id, .. } => Input::Read { id: *id, batches: Vec::new() },
             Output::SaveSnapshot(_) => Input::SnapshotSaved,
-            Output::BuildSnapshot => Input::SnapshotBuilt(build()),
+            Output::BuildSnapshot => Input::SnapshotBuilt(build_snapshot()),
             Output::Send { .. }
             | Output::Dial(_)
             | Output::HangUp(_)
@@ -240,7 +240,7 @@ impl Disk {
             | Output::Gossip(_)
             | Output::Event(_) => return,
         };
-        self.pending.push_back((now + DISK_LATENCY, result));
+        self.pending_results.push_back((now + DISK_LATENCY, result));
     }
 
     /// Removes a pending result that the recording has already delivered.
@@ -252,15 +252,15 @@ impl Disk {
             (Input::SnapshotBuilt(_), Input::SnapshotBuilt(_)) => true,
             _ => false,
         };
-        self.pending.retain(|(_, pending)| !is_same_result(pending));
+        self.pending_results.retain(|(_, pending)| !is_same_result(pending));
     }
 
     fn next_at(&self) -> Option<Instant> {
-        self.pending.front().map(|(at, _)| *at)
+        self.pending_results.front().map(|(at, _)| *at)
     }
 
-    fn take(&mut self) -> Option<Input> {
-        let (_, input) = self.pending.pop_front()?;
+    fn take_result(&mut self) -> Option<Input> {
+        let (_, input) = self.pending_results.pop_front()?;
         if matches!(input, Input::Read { .. }) {
             self.unread += 1;
         }
@@ -269,7 +269,7 @@ impl Disk {
 }
 
 /// The world of the node after the first difference.
-struct World<'a> {
+struct BranchWorld<'a> {
     node: Node<StandIn>,
     tracer: ReplayTrace<'a>,
     disk: Disk,
@@ -278,7 +278,7 @@ struct World<'a> {
     now: Instant,
 }
 
-impl World<'_> {
+impl BranchWorld<'_> {
     fn run(&mut self, until: Instant) -> Result<(), String> {
         self.drain()?;
         loop {
@@ -292,7 +292,7 @@ impl World<'_> {
             self.now = self.now.max(next_at);
             let now = self.now;
             if self.disk.next_at().is_some_and(|at| at <= now) {
-                let input = self.disk.take();
+                let input = self.disk.take_result();
                 self.deliver(input);
             } else if next_external.is_some_and(|at| at <= now) {
                 let input = self.external_inputs.pop_front().map(|(_, input)| input);

@@ -112,9 +112,9 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
 /// Handles a panic. It is expected if the recording ended with it.
 fn on_panic(flight: &Flight, mut played: Played, message: String) -> Played {
     let later_steps = flight.steps.get(played.steps + 1..).unwrap_or_default();
-    let is_last = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
+    let is_last_step = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
     played.ending = match &flight.reason {
-        Reason::Panicked(_) if is_last => Ending::PanickedAgain(message),
+        Reason::Panicked(_) if is_last_step => Ending::PanickedAgain(message),
         Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
             Ending::Broken(played.steps, message)
         }

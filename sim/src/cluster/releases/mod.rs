@@ -58,9 +58,9 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
     let is_maintenance =
         |window: &Window| window.fault.kind() >= FaultKind::Decay && window.fault.kind() != FaultKind::Strike;
     let has_maintenance = scenario.faults.iter().any(is_maintenance);
-    let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
+    let is_supported = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
     let has_upgrade = shape.upgrade_at > 0;
-    (has_upgrade && is_possible).then_some(scenario)
+    (has_upgrade && is_supported).then_some(scenario)
 }
 
 /// A release whose nodes take part in a run.
@@ -167,9 +167,9 @@ impl ReleasedNode {
         self.call(&Call::Timeout(now))
     }
 
-    /// Ends the node and returns its files. The last write never happened if it `is_lost`.
-    pub(crate) fn stop(mut self, is_lost: bool) -> Files {
-        self.call(&Call::Stop { is_lost })
+    /// Ends the node and returns its files. The last write never happened if it `is_last_write_lost`.
+    pub(crate) fn stop(mut self, is_last_write_lost: bool) -> Files {
+        self.call(&Call::Stop { is_lost: is_last_write_lost })
     }
 }
 

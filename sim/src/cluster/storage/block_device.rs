@@ -44,11 +44,11 @@ pub enum Command {
 pub struct Device {
     disk: Arc<Mutex<BusyDisk<CachedFile>>>,
     /// Number of processes that had ended when this process attached.
-    attachment: u64,
+    ended_processes_at_attach: u64,
     files: SimFolder,
     /// For each recent command of the device, the number of recent changes of the files before it.
-    file_changes_before: Arc<Mutex<Vec<usize>>>,
-    reuse: Arc<Mutex<Reuse>>,
+    file_changes_before_command: Arc<Mutex<Vec<usize>>>,
+    reuse: Arc<Mutex<PageReuse>>,
 }
 
 /// Accounts for a file as if its engine reused all free pages before it took more space.
@@ -57,9 +57,9 @@ pub struct Device {
 /// So a real disk under redb can fill earlier than this one. Within a commit, a free page can also be both remapped and
 /// overwritten: only the next [`Device::reclaim`] charges for that.
 #[derive(Default)]
-struct Reuse {
+struct PageReuse {
     /// Bytes of the free pages that still take space.
-    spare_bytes: usize,
+    reusable_bytes: usize,
     /// Bytes of the free pages whose space went to a write to a hole.
     remapped_bytes: usize,
 }
@@ -68,9 +68,9 @@ impl Default for Device {
     fn default() -> Device {
         Device {
             disk: Arc::default(),
-            attachment: 0,
+            ended_processes_at_attach: 0,
             files: SimFolder::existing(),
-            file_changes_before: Arc::default(),
+            file_changes_before_command: Arc::default(),
             reuse: Arc::default(),
         }
     }
@@ -113,8 +113,8 @@ impl Contents for CachedFile {
 impl Device {
     /// Attaches a new process to the device.
     pub fn attach(&self) -> Device {
-        let attachment = lock(&self.disk).ended;
-        Device { attachment, files: self.files.attach(), ..self.clone() }
+        let ended_processes_at_attach = lock(&self.disk).ended;
+        Device { ended_processes_at_attach, files: self.files.attach(), ..self.clone() }
     }
 
     /// Returns the directory on the same disk. Its methods are those of [`Folder`](rivven_cluster::driver::Folder).
@@ -144,7 +144,7 @@ impl Device {
     /// Returns the space that the device takes, without the pages that its engine can reuse.
     pub(crate) fn used_bytes(&self) -> u64 {
         let allocated = self.allocated_bytes();
-        to_u64(allocated.saturating_sub(lock(&self.reuse).spare_bytes))
+        to_u64(allocated.saturating_sub(lock(&self.reuse).reusable_bytes))
     }
 
     /// Lets later writes reuse the space beyond the `used_bytes` of the engine, and returns its size.
@@ -152,13 +152,13 @@ impl Device {
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
     pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
         let written_bytes = self.lock_disk()?.now().seen().allocated_bytes();
-        let used = to_usize(used_bytes).min(written_bytes);
+        let engine_bytes = to_usize(used_bytes).min(written_bytes);
         let allocated_before = self.allocated_bytes();
-        let allocated = allocated_before.max(used);
+        let allocated = allocated_before.max(engine_bytes);
         self.files.allocate_for_device(allocated - allocated_before)?;
         *lock(&self.reuse) =
-            Reuse { spare_bytes: allocated - used, remapped_bytes: written_bytes - allocated };
-        Ok(to_u64(allocated - used))
+            PageReuse { reusable_bytes: allocated - engine_bytes, remapped_bytes: written_bytes - allocated };
+        Ok(to_u64(allocated - engine_bytes))
     }
 
     /// Returns whether the engine must call [`reclaim`](Self::reclaim) after a commit, to keep the free space accurate.
@@ -174,7 +174,7 @@ impl Device {
     /// Reports all commands as done. Unsynced writes can still be lost.
     pub fn settle(&self) {
         lock(&self.disk).settle();
-        lock(&self.file_changes_before).clear();
+        lock(&self.file_changes_before_command).clear();
         self.files.settle();
     }
 
@@ -193,12 +193,12 @@ impl Device {
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
-        let file_changes_before = core::mem::take(&mut *lock(&self.file_changes_before));
+        let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
         // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
-        let done_count = below(rng, file_changes_before.len() + self.files.pending() + 1);
-        let positions =
-            file_changes_before.iter().enumerate().map(|(index, file_changes)| index + file_changes);
-        let device_done_count = positions.filter(|position| *position < done_count).count();
+        let done_count = below(rng, file_changes_before_command.len() + self.files.pending() + 1);
+        let device_command_positions =
+            file_changes_before_command.iter().enumerate().map(|(index, file_changes)| index + file_changes);
+        let device_done_count = device_command_positions.filter(|position| *position < done_count).count();
         let mut loss = lock(&self.disk).cut_after(device_done_count, cut, rng);
         loss += self.files.cut_after(done_count - device_done_count, cut, &mut rng.clone());
         self.update_usage();
@@ -217,10 +217,10 @@ impl Device {
         if !lock(&self.disk).now().seen().is_empty() {
             return Ok(());
         }
-        let staging = Device::default();
-        drop(RedbStorage::open_backend(staging.attach(), place, owner)?);
-        staging.settle();
-        self.replace(staging.image());
+        let staging_device = Device::default();
+        drop(RedbStorage::open_backend(staging_device.attach(), place, owner)?);
+        staging_device.settle();
+        self.replace(staging_device.image());
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Device {
     /// Replaces the contents. An empty image empties the device.
     pub fn replace(&self, image: Content) {
         lock(&self.disk).replace(CachedFile::of(image));
-        *lock(&self.reuse) = Reuse::default();
+        *lock(&self.reuse) = PageReuse::default();
         self.settle();
         self.update_usage();
     }
@@ -258,8 +258,8 @@ impl Device {
                 Some(&offset) if rng.chance(3, 4) => offset,
                 _ => any_offset,
             };
-            let bit = 1 << rng.below(8);
-            lock(&self.disk).change(|file| file.flip(offset, bit));
+            let bit_mask = 1 << rng.below(8);
+            lock(&self.disk).change(|file| file.flip(offset, bit_mask));
         }
         flip_count
     }
@@ -267,7 +267,7 @@ impl Device {
     /// Locks the disk, unless the process of this handle has ended.
     fn lock_disk(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
         let disk = lock(&self.disk);
-        if disk.ended == self.attachment {
+        if disk.ended == self.ended_processes_at_attach {
             return Ok(disk);
         }
         Err(io::Error::other("the process has ended"))
@@ -281,12 +281,12 @@ impl Device {
         if let Command::Write(offset, data) = &command {
             let growth = disk.now().seen().growth(*offset..offset + data.len());
             let mut reuse = lock(&self.reuse);
-            let remapped = growth.min(reuse.spare_bytes);
+            let remapped = growth.min(reuse.reusable_bytes);
             self.files.allocate_for_device(growth - remapped)?;
-            reuse.spare_bytes -= remapped;
+            reuse.reusable_bytes -= remapped;
             reuse.remapped_bytes += remapped;
         }
-        lock(&self.file_changes_before).push(self.files.pending());
+        lock(&self.file_changes_before_command).push(self.files.pending());
         disk.push(command);
         Ok(())
     }
@@ -298,8 +298,8 @@ impl Device {
         if page_count == 0 {
             return offset;
         }
-        let Some(shift) = disk.disk_faults.misdirects_by.take() else { return offset };
-        let wrong_page = (offset / PAGE_BYTES + to_usize(shift)) % page_count;
+        let Some(shift_pages) = disk.disk_faults.misdirects_by.take() else { return offset };
+        let wrong_page = (offset / PAGE_BYTES + to_usize(shift_pages)) % page_count;
         wrong_page * PAGE_BYTES
     }
 }
@@ -328,7 +328,7 @@ impl StorageBackend for Device {
 
     fn sync_data(&self) -> Result<(), io::Error> {
         let mut disk = self.lock_disk()?;
-        lock(&self.file_changes_before).push(self.files.pending());
+        lock(&self.file_changes_before_command).push(self.files.pending());
         if disk.disk_faults.fails_next_sync {
             disk.disk_faults.fails_next_sync = false;
             let drops_pages = disk.disk_faults.drops_pages;

@@ -196,15 +196,15 @@ impl core::ops::AddAssign for Loss {
 impl Fault {
     /// Turns this fault on or off, if it is one of a disk. `seed` is that of the scenario.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are no faults of a disk")]
-    pub(crate) fn switch(&self, disk: &mut DiskFaults, is_on: bool, seed: u64) {
+    pub(crate) fn switch(&self, disk_faults: &mut DiskFaults, is_on: bool, seed: u64) {
         match self {
             // All nodes of a cluster use the same kind of file system.
             Fault::FailedSync { .. } => {
-                disk.fails_next_sync = is_on;
-                disk.drops_pages = seed.is_multiple_of(2);
+                disk_faults.fails_next_sync = is_on;
+                disk_faults.drops_pages = seed.is_multiple_of(2);
             }
-            Fault::FullDisk { .. } => disk.is_full = is_on,
-            Fault::ReadErrors { .. } => disk.is_unreadable = is_on,
+            Fault::FullDisk { .. } => disk_faults.is_full = is_on,
+            Fault::ReadErrors { .. } => disk_faults.is_unreadable = is_on,
             _ => {}
         }
     }

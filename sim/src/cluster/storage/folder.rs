@@ -32,7 +32,7 @@ pub(crate) const CORRUPTED_BYTES: usize = 3;
 pub struct SimFolder {
     disk: Arc<Mutex<BusyDisk<Files>>>,
     /// Number of processes that had ended when this process attached.
-    attachment: u64,
+    ended_processes_at_attach: u64,
     space: Arc<Mutex<Space>>,
 }
 
@@ -74,19 +74,19 @@ pub struct Files {
     /// Names that survive a power loss.
     durable_names: Arc<Names>,
     /// Changes of names since the last sync of the folder.
-    unsynced_names: Vec<NameChange>,
+    unsynced_name_changes: Vec<NameChange>,
     files: SortedMap<u64, CachedFile>,
     /// Highest ID of a file so far.
     last_file_id: u64,
     /// The files that stay even without a name, once for each of their handles.
-    pinned_files: Vec<u64>,
+    pinned_file_ids: Vec<u64>,
     last_write: Extent,
 }
 
 /// A range of bytes in a file.
 #[derive(Clone, Copy, Debug, Default)]
 struct Extent {
-    file: u64,
+    file_id: u64,
     offset: usize,
     length: usize,
 }
@@ -110,10 +110,10 @@ enum FileOperation {
     Name(NameChange),
     SyncNames,
     SyncOwnName,
-    Write { file: u64, offset: usize, bytes: Bytes },
-    SetLength { file: u64, length: usize },
-    SyncFile { file: u64 },
-    FailSync { file: u64, drops_pages: bool },
+    Write { file_id: u64, offset: usize, bytes: Bytes },
+    SetLength { file_id: u64, length: usize },
+    SyncFile { file_id: u64 },
+    FailSync { file_id: u64, drops_pages: bool },
 }
 
 /// The durable contents of a folder.
@@ -126,7 +126,7 @@ pub struct Image {
 /// An open file.
 pub struct SimFile {
     folder: SimFolder,
-    file: u64,
+    file_id: u64,
     /// Whether this handle keeps the content even after the file is unlinked.
     is_pinned: bool,
 }
@@ -134,13 +134,13 @@ pub struct SimFile {
 impl SimFolder {
     /// Attaches a new process to the folder.
     pub fn attach(&self) -> SimFolder {
-        let attachment = lock(&self.disk).ended;
-        SimFolder { attachment, ..self.clone() }
+        let ended_processes_at_attach = lock(&self.disk).ended;
+        SimFolder { ended_processes_at_attach, ..self.clone() }
     }
 
     /// Checks that the process of this handle has not ended.
     pub fn is_attached(&self) -> bool {
-        lock(&self.disk).ended == self.attachment
+        lock(&self.disk).ended == self.ended_processes_at_attach
     }
 
     /// Reports all commands as done. Unsynced changes can still be lost.
@@ -224,22 +224,22 @@ impl SimFolder {
         let file_ids: Vec<u64> = image.names.values().copied().collect();
         let last_write = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
-        let hits_last_write = file_ids.contains(&last_write.file) && rng.chance(1, 3);
+        let hits_last_write = file_ids.contains(&last_write.file_id) && rng.chance(1, 3);
         let flip_count = rng.between(1, 5);
         for _ in 0..flip_count {
-            let file = if hits_last_write {
-                Some(&last_write.file)
+            let file_id = if hits_last_write {
+                Some(&last_write.file_id)
             } else {
                 file_ids.get(below(rng, file_ids.len().max(1)))
             };
-            let Some(file) = file else { return 0 };
-            let Some(bytes) = image.files.get(file) else { continue };
-            if bytes.is_empty() {
+            let Some(file_id) = file_id else { return 0 };
+            let Some(content) = image.files.get(file_id) else { continue };
+            if content.is_empty() {
                 continue;
             }
             // The used part of a file is hit more often than the empty rest.
-            let used_length = (0..bytes.len()).rfind(|position| bytes[*position] != 0).unwrap_or(0) + 1;
-            let end = if rng.chance(3, 4) { used_length } else { bytes.len() };
+            let used_length = (0..content.len()).rfind(|position| content[*position] != 0).unwrap_or(0) + 1;
+            let end = if rng.chance(3, 4) { used_length } else { content.len() };
             let position = if hits_last_write {
                 last_write.offset + below(rng, last_write.length.max(1))
             } else {
@@ -248,8 +248,8 @@ impl SimFolder {
             // In half of the cases the disk detects the damage, and the sector becomes unreadable.
             let bit = rng.below(16);
             lock(&self.disk).change(|files| match bit {
-                0..8 => files.file(*file).flip(position, 1 << bit),
-                _ => files.file(*file).lose_sector(position),
+                0..8 => files.cached_file_mut(*file_id).flip(position, 1 << bit),
+                _ => files.cached_file_mut(*file_id).lose_sector(position),
             });
         }
         flip_count
@@ -260,11 +260,11 @@ impl SimFolder {
     pub(crate) fn locate(&self, payload: &[u8], spared_segments: usize) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
-        for (age, (name, file)) in segments.rev().enumerate() {
-            let Some(content) = image.files.get(file) else { continue };
+        for (segments_after, (name, file_id)) in segments.rev().enumerate() {
+            let Some(content) = image.files.get(file_id) else { continue };
             let bytes = content.copy(0..content.len());
             if let Some(offset) = bytes.windows(payload.len().max(1)).rposition(|window| window == payload) {
-                return if age < spared_segments { None } else { Some((name.clone(), offset)) };
+                return if segments_after < spared_segments { None } else { Some((name.clone(), offset)) };
             }
         }
         None
@@ -275,9 +275,9 @@ impl SimFolder {
     /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
     pub(crate) fn corrupt(&self, name: &str, offset: usize) {
         lock(&self.disk).change(|files| {
-            if let Some(file) = files.durable_names.get(name).or(files.visible_names.get(name)).copied() {
+            if let Some(file_id) = files.durable_names.get(name).or(files.visible_names.get(name)).copied() {
                 for position in offset..offset + CORRUPTED_BYTES {
-                    files.file(file).flip(position, 0xff);
+                    files.cached_file_mut(file_id).flip(position, 0xff);
                 }
             }
         });
@@ -286,8 +286,8 @@ impl SimFolder {
     /// Makes the sector with this byte of a file unreadable, if the file exists.
     pub(crate) fn lose_sector(&self, name: &str, offset: usize) {
         lock(&self.disk).change(|files| {
-            if let Some(file) = files.visible_names.get(name).copied() {
-                files.file(file).lose_sector(offset);
+            if let Some(file_id) = files.visible_names.get(name).copied() {
+                files.cached_file_mut(file_id).lose_sector(offset);
             }
         });
     }
@@ -300,7 +300,7 @@ impl SimFolder {
 
     /// Replaces the prefix `from` of all names by `to`, in one atomic change.
     pub(crate) fn rename_prefix(&self, from: &str, to: &str) -> io::Result<()> {
-        self.change(FileOperation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
+        self.submit(FileOperation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
     }
 
     /// Checks whether a file exists.
@@ -358,7 +358,11 @@ impl SimFolder {
     /// Locks the disk, unless the process of this handle has ended.
     fn lock_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
         let disk = lock(&self.disk);
-        if disk.ended == self.attachment { Ok(disk) } else { Err(io::Error::other("the process has ended")) }
+        if disk.ended == self.ended_processes_at_attach {
+            Ok(disk)
+        } else {
+            Err(io::Error::other("the process has ended"))
+        }
     }
 
     fn lock_readable_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
@@ -370,19 +374,19 @@ impl SimFolder {
         }
     }
 
-    fn change(&self, mut operation: FileOperation) -> io::Result<()> {
+    fn submit(&self, mut operation: FileOperation) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let FileOperation::Write { file, offset, bytes } = &operation {
-            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
+        if let FileOperation::Write { file_id, offset, bytes } = &operation {
+            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file_id));
             lock(&self.space).admit(disk.now(), growth)?;
         }
-        if let FileOperation::Write { file, offset, .. } = &mut operation
+        if let FileOperation::Write { file_id, offset, .. } = &mut operation
             && let Some(sectors) = disk.disk_faults.misdirects_by
         {
-            let length = disk.now().length(*file);
+            let length = disk.now().length(*file_id);
             let shift = to_usize(sectors) * SECTOR_BYTES;
             *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
@@ -440,10 +444,10 @@ impl Files {
             is_own_name_durable: !names.is_empty(),
             visible_names: Arc::new(names.clone()),
             durable_names: Arc::new(names),
-            unsynced_names: Vec::new(),
-            pinned_files: Vec::new(),
+            unsynced_name_changes: Vec::new(),
+            pinned_file_ids: Vec::new(),
             last_file_id: files.keys().last().copied().unwrap_or(0),
-            files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
+            files: files.into_iter().map(|(file_id, content)| (file_id, CachedFile::of(content))).collect(),
             last_write: Extent::default(),
         }
     }
@@ -456,33 +460,33 @@ impl Files {
         Image { names: Names::clone(&self.durable_names), files: named_files.collect() }
     }
 
-    fn length(&self, file: u64) -> usize {
-        self.files.get(&file).map_or(0, |file| file.seen().len())
+    fn length(&self, file_id: u64) -> usize {
+        self.files.get(&file_id).map_or(0, |file| file.seen().len())
     }
 
     /// Returns the length of all files that have a name.
     fn used_bytes(&self) -> usize {
-        self.visible_names.values().map(|file| self.length(*file)).sum()
+        self.visible_names.values().map(|file_id| self.length(*file_id)).sum()
     }
 
-    fn file(&mut self, file: u64) -> &mut CachedFile {
-        self.files.entry(file).or_default()
+    fn cached_file_mut(&mut self, file_id: u64) -> &mut CachedFile {
+        self.files.entry(file_id).or_default()
     }
 }
 
 fn apply_name_change(names: &mut Arc<Names>, change: &NameChange) {
     let names = Arc::make_mut(names);
     match change {
-        NameChange::Add(name, file) => _ = names.insert(name.clone(), *file),
+        NameChange::Add(name, file_id) => _ = names.insert(name.clone(), *file_id),
         NameChange::Rename(from, to) => {
-            if let Some(file) = names.remove(from) {
-                names.insert(to.clone(), file);
+            if let Some(file_id) = names.remove(from) {
+                names.insert(to.clone(), file_id);
             }
         }
         NameChange::RenamePrefix(from, to) => {
             for name in Vec::from_iter(names.keys().filter(|name| name.starts_with(from)).cloned()) {
-                if let Some(file) = names.remove(&name) {
-                    names.insert(name.replacen(from, to, 1), file);
+                if let Some(file_id) = names.remove(&name) {
+                    names.insert(name.replacen(from, to, 1), file_id);
                 }
             }
         }
@@ -496,35 +500,39 @@ impl Contents for Files {
     fn apply(&mut self, Change(operation): &Change) {
         match operation {
             FileOperation::Name(change) => {
-                if let NameChange::Add(_, file) = change {
-                    self.last_file_id = *file;
-                    self.files.insert(*file, CachedFile::default());
+                if let NameChange::Add(_, file_id) = change {
+                    self.last_file_id = *file_id;
+                    self.files.insert(*file_id, CachedFile::default());
                 }
                 apply_name_change(&mut self.visible_names, change);
-                self.unsynced_names.push(change.clone());
+                self.unsynced_name_changes.push(change.clone());
             }
             FileOperation::SyncNames => {
-                for change in self.unsynced_names.drain(..) {
+                for change in self.unsynced_name_changes.drain(..) {
                     apply_name_change(&mut self.durable_names, &change);
                 }
-                let live_files =
-                    BTreeSet::from_iter(self.visible_names.values().chain(&self.pinned_files).copied());
-                self.files.retain(|file, _| live_files.contains(file));
+                let live_file_ids =
+                    BTreeSet::from_iter(self.visible_names.values().chain(&self.pinned_file_ids).copied());
+                self.files.retain(|file_id, _| live_file_ids.contains(file_id));
             }
             FileOperation::SyncOwnName => self.is_own_name_durable = true,
-            FileOperation::Write { file, offset, bytes } => {
-                self.last_write = Extent { file: *file, offset: *offset, length: bytes.len() };
-                self.file(*file).write(*offset, bytes);
+            FileOperation::Write { file_id, offset, bytes } => {
+                self.last_write = Extent { file_id: *file_id, offset: *offset, length: bytes.len() };
+                self.cached_file_mut(*file_id).write(*offset, bytes);
             }
-            FileOperation::SetLength { file, length } => self.file(*file).set_length(*length),
-            FileOperation::SyncFile { file } => self.file(*file).sync(),
-            FileOperation::FailSync { file, drops_pages } => self.file(*file).fail_sync(*drops_pages),
+            FileOperation::SetLength { file_id, length } => {
+                self.cached_file_mut(*file_id).set_length(*length)
+            }
+            FileOperation::SyncFile { file_id } => self.cached_file_mut(*file_id).sync(),
+            FileOperation::FailSync { file_id, drops_pages } => {
+                self.cached_file_mut(*file_id).fail_sync(*drops_pages)
+            }
         }
     }
 
     fn apply_some(&mut self, Change(operation): &Change, rng: &mut Stream) {
-        if let FileOperation::Write { file, offset, bytes } = operation {
-            self.file(*file).write_some(*offset, bytes, rng);
+        if let FileOperation::Write { file_id, offset, bytes } = operation {
+            self.cached_file_mut(*file_id).write_some(*offset, bytes, rng);
         }
     }
 
@@ -547,22 +555,22 @@ impl Contents for Files {
     }
 
     fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
-        let keeps_all_names = rng.chance(1, 2);
-        if !self.is_own_name_durable && (cut == Cut::Lost || !keeps_all_names) {
+        let keeps_unsynced_folder = rng.chance(1, 2);
+        if !self.is_own_name_durable && (cut == Cut::Lost || !keeps_unsynced_folder) {
             *self = Files { last_file_id: self.last_file_id, ..Files::default() };
             return Loss::default();
         }
-        let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_names.len() + 1) };
-        for change in self.unsynced_names[..kept_count].iter() {
+        let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
+        for change in self.unsynced_name_changes[..kept_count].iter() {
             apply_name_change(&mut self.durable_names, change);
         }
-        self.unsynced_names.clear();
+        self.unsynced_name_changes.clear();
         let mut loss = Loss::default();
         for file in self.files.values_mut() {
             loss += file.lose_power(cut, rng);
         }
-        let named_files: Vec<u64> = self.durable_names.values().copied().collect();
-        self.files.retain(|file, _| named_files.contains(file));
+        let named_file_ids: Vec<u64> = self.durable_names.values().copied().collect();
+        self.files.retain(|file, _| named_file_ids.contains(file));
         self.visible_names = Arc::clone(&self.durable_names);
         loss
     }
@@ -576,23 +584,23 @@ impl Folder for SimFolder {
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.lock_readable_disk()?.now().visible_names.get(name).copied();
-        let file = file.ok_or(io::ErrorKind::NotFound)?;
-        Ok(SimFile { folder: self.clone(), file, is_pinned: false })
+        let file_id = self.lock_readable_disk()?.now().visible_names.get(name).copied();
+        let file_id = file_id.ok_or(io::ErrorKind::NotFound)?;
+        Ok(SimFile { folder: self.clone(), file_id, is_pinned: false })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
-        let file = self.lock_disk()?.now().last_file_id + 1;
-        self.change(FileOperation::Name(NameChange::Add(name.to_owned(), file)))?;
-        Ok(SimFile { folder: self.clone(), file, is_pinned: false })
+        let file_id = self.lock_disk()?.now().last_file_id + 1;
+        self.submit(FileOperation::Name(NameChange::Add(name.to_owned(), file_id)))?;
+        Ok(SimFile { folder: self.clone(), file_id, is_pinned: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.change(FileOperation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
+        self.submit(FileOperation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change(FileOperation::Name(NameChange::Remove(name.to_owned())))
+        self.submit(FileOperation::Name(NameChange::Remove(name.to_owned())))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -621,7 +629,7 @@ impl Folder for SimFolder {
 impl SimFile {
     /// Keeps the content while this handle exists, even if the file is removed or replaced.
     pub(crate) fn keep_after_unlink(mut self) -> SimFile {
-        lock(&self.folder.disk).change(|files| files.pinned_files.push(self.file));
+        lock(&self.folder.disk).change(|files| files.pinned_file_ids.push(self.file_id));
         self.is_pinned = true;
         self
     }
@@ -632,7 +640,7 @@ impl SimFile {
     ///
     /// The fault of the disk.
     pub fn set_length(&mut self, length: u64) -> io::Result<()> {
-        self.folder.change(FileOperation::SetLength { file: self.file, length: to_usize(length) })
+        self.folder.submit(FileOperation::SetLength { file_id: self.file_id, length: to_usize(length) })
     }
 }
 
@@ -640,8 +648,8 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         if self.is_pinned {
             lock(&self.folder.disk).change(|files| {
-                if let Some(position) = files.pinned_files.iter().position(|file| *file == self.file) {
-                    files.pinned_files.swap_remove(position);
+                if let Some(position) = files.pinned_file_ids.iter().position(|file| *file == self.file_id) {
+                    files.pinned_file_ids.swap_remove(position);
                 }
             });
         }
@@ -651,14 +659,14 @@ impl Drop for SimFile {
 impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
         let disk = self.folder.lock_disk()?;
-        let length = disk.now().length(self.file);
+        let length = disk.now().length(self.file_id);
         Ok(to_u64(length))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let disk = self.folder.lock_readable_disk()?;
         let start = to_usize(offset);
-        let Some(file) = disk.now().files.get(&self.file) else {
+        let Some(file) = disk.now().files.get(&self.file_id) else {
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         };
         if !file.is_readable(start, buffer.len()) {
@@ -670,17 +678,17 @@ impl FileBytes for SimFile {
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = to_usize(offset);
-        self.folder.change(FileOperation::Write {
-            file: self.file,
+        self.folder.submit(FileOperation::Write {
+            file_id: self.file_id,
             offset,
             bytes: Bytes::copy_from_slice(bytes),
         })
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let file = self.file;
-        self.folder.sync_or_fail(FileOperation::SyncFile { file }, |disk_faults| {
-            Some(FileOperation::FailSync { file, drops_pages: disk_faults.drops_pages })
+        let file_id = self.file_id;
+        self.folder.sync_or_fail(FileOperation::SyncFile { file_id }, |disk_faults| {
+            Some(FileOperation::FailSync { file_id, drops_pages: disk_faults.drops_pages })
         })
     }
 }
@@ -730,7 +738,7 @@ mod tests {
         drop(store);
         disk.settle();
         let file = *disk.image().names.iter().find(|(name, _)| name.starts_with("log-")).unwrap().1;
-        lock(&disk.disk).change(|files| files.file(file).lose_sector(4096));
+        lock(&disk.disk).change(|files| files.cached_file_mut(file).lose_sector(4096));
         let (_, durable) = open_or_quarantine(&disk.attach(), open).unwrap();
         assert_eq!(durable.standing, FormationState::Damaged);
     }

@@ -39,10 +39,10 @@ pub struct OfflineBackup {
 pub fn recover(
     storage: &mut dyn Storage,
     owner: &Owner,
-    wall: WallSeconds,
+    wall_clock: WallSeconds,
 ) -> Result<SurvivorState, BackupError> {
     let durable = storage.recover()?;
-    let survivor = durable.survive_at(owner.node, wall)?;
+    let survivor = durable.survive_at(owner.node, wall_clock)?;
     storage.write(&survivor.batch)?;
     let holdings = survivor.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
     Ok(SurvivorState { durable, holdings })
@@ -96,11 +96,11 @@ pub fn restore(
     owner: &Owner,
     offline_backup: &OfflineBackup,
     database: Option<&Stored>,
-    wall: WallSeconds,
+    wall_clock: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<SurvivorState, BackupError> {
-    reject_damaged_copies(owner, offline_backup, wall);
-    let mut backup = Backup::open(&offline_backup.file[..], owner)?.at(wall);
+    reject_damaged_copies(owner, offline_backup, wall_clock);
+    let mut backup = Backup::open(&offline_backup.file[..], owner)?.at(wall_clock);
     if let Some(database) = database {
         backup = backup.with_database(database);
     }
@@ -111,8 +111,8 @@ pub fn restore(
 }
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.
-fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall: WallSeconds) {
-    let mut rng = Seed::new(wall.0.into()).stream("damaged backups", 0);
+fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall_clock: WallSeconds) {
+    let mut rng = Seed::new(wall_clock.0.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPIES {
         let mut file = offline_backup.file.clone();
         let offset = rng.below(to_u64(file.len()));
@@ -124,7 +124,7 @@ fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall: Wa
                 // A restore would need a database, so the checksums alone must reject the file.
                 return damaged.verify();
             }
-            damaged.at(wall).restore_to(&SimFolder::default().attach(), open)?;
+            damaged.at(wall_clock).restore_to(&SimFolder::default().attach(), open)?;
             Ok(())
         };
         let restored = restore();

@@ -107,11 +107,11 @@ impl CachedFile {
 
     /// Writes all changes to the disk.
     pub fn sync(&mut self) {
-        let dirty = core::mem::take(&mut self.dirty_changes);
+        let dirty_changes = core::mem::take(&mut self.dirty_changes);
         if self.stale_pages.is_empty() {
             self.disk = self.seen.clone();
         } else {
-            for change in dirty.iter() {
+            for change in dirty_changes.iter() {
                 apply(&mut self.disk, change);
             }
         }
@@ -152,10 +152,10 @@ impl CachedFile {
     pub fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty_changes) {
-            let write_survives = rng.chance(1, 2);
+            let change_survives = rng.chance(1, 2);
             let Change::Write(offset, bytes) = &change else {
                 // A change of the length survives whole or not at all.
-                if cut != Cut::Lost && write_survives {
+                if cut != Cut::Lost && change_survives {
                     apply(&mut self.disk, &change);
                 }
                 continue;
@@ -166,7 +166,7 @@ impl CachedFile {
                 let survives = match cut {
                     Cut::Killed => true,
                     Cut::Lost => false,
-                    Cut::Reordered => write_survives,
+                    Cut::Reordered => change_survives,
                     Cut::Torn => rng.chance(1, 2),
                 };
                 if survives {
@@ -182,9 +182,9 @@ impl CachedFile {
     }
 
     /// Flips a bit on the disk and in memory.
-    pub fn flip(&mut self, offset: usize, bit: u8) {
-        self.disk.flip(offset, bit);
-        self.seen.flip(offset, bit);
+    pub fn flip(&mut self, offset: usize, bit_mask: u8) {
+        self.disk.flip(offset, bit_mask);
+        self.seen.flip(offset, bit_mask);
     }
 }
 

@@ -24,11 +24,11 @@ pub(crate) fn with_batches<F: Folder>(
 ) -> Result<Durable, StorageError> {
     let full_read = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
     // A marker beside the log tells a fresh store from one that replaces a damaged one.
-    let is_marked =
+    let has_quarantine_marker =
         resumed.standing == FormationState::Damaged && full_read.standing == FormationState::Fresh;
     let comparisons = [
         ("boot number", resumed.boot == full_read.boot),
-        ("formation state", resumed.standing == full_read.standing || is_marked),
+        ("formation state", resumed.standing == full_read.standing || has_quarantine_marker),
         ("snapshot", resumed.snapshot == full_read.snapshot),
         ("entries", resumed.entries == full_read.entries),
         ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&full_read.logs))),
@@ -84,20 +84,21 @@ pub(crate) fn with_batches_of(mut resumed: Durable, full_logs: &Logs<()>) -> Dur
 /// # Panics
 ///
 /// If one is missing from a log that was never truncated.
-pub(crate) fn check_producers(durable: &Durable, was_truncated: impl Fn(PartitionId) -> bool) {
+pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(PartitionId) -> bool) {
     let logs = durable.logs.stored().into_iter().zip(durable.logs.iter());
-    for (summary, (partition, log)) in logs.filter(|(summary, _)| !was_truncated(summary.partition)) {
+    for (summary, (partition, log)) in logs.filter(|(summary, _)| !may_lack_producers(summary.partition)) {
         let mut last_by_producer = SortedMap::new();
         for batch in log.batches() {
             if batch.first >= log.start()
-                && let Some(sequence) = batch.stamp
+                && let Some(stamp) = batch.stamp
             {
-                last_by_producer.insert(sequence.producer, (sequence, batch));
+                last_by_producer.insert(stamp.producer, (stamp, batch));
             }
         }
-        for (sequence, batch) in last_by_producer.into_values() {
-            let retry = summary.producers.judge(sequence, batch.count);
-            let is_known = matches!(retry, Sequel::Repeats(original) if original.first == batch.first);
+        for (stamp, batch) in last_by_producer.into_values() {
+            let verdict_on_retry = summary.producers.judge(stamp, batch.count);
+            let is_known =
+                matches!(verdict_on_retry, Sequel::Repeats(original) if original.first == batch.first);
             assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
         }
     }

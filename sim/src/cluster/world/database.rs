@@ -89,7 +89,7 @@ pub(super) struct Binary<'a, A> {
 /// The operations of an operator on a stopped node, with the binary of a release.
 impl NodeDisk {
     /// Runs a command on the state machine of a binary, and then cuts the power.
-    fn with_machine<A: Application, T>(
+    fn run_command<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
         command: impl Fn(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
@@ -104,7 +104,7 @@ impl NodeDisk {
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
                 if release < self.database.newest_release =>
             {
-                self.with_machine(Binary { app, release: release + 1 }, command)
+                self.run_command(Binary { app, release: release + 1 }, command)
             }
             result => result,
         }
@@ -116,7 +116,7 @@ impl NodeDisk {
         binary: Binary<'_, impl Application>,
         owner: &Owner,
     ) -> Option<Result<OfflineBackup, BackupError>> {
-        let backup = self.with_machine(binary, |disk, machine| disk.back_up(owner, machine));
+        let backup = self.run_command(binary, |disk, machine| disk.back_up(owner, machine));
         if self.may_lack_state(&backup) { None } else { Some(backup) }
     }
 
@@ -126,9 +126,9 @@ impl NodeDisk {
         binary: Binary<'_, impl Application>,
         owner: &Owner,
         backup: &OfflineBackup,
-        wall: WallSeconds,
+        wall_clock: WallSeconds,
     ) -> Result<SurvivorState, BackupError> {
-        self.with_machine(binary, |disk, machine| disk.restore(owner, backup, wall, machine.stored()))
+        self.run_command(binary, |disk, machine| disk.restore(owner, backup, wall_clock, machine.stored()))
     }
 
     /// Returns `false` if the database has no state yet, so that the node cannot be expected to continue alone.
@@ -137,7 +137,7 @@ impl NodeDisk {
             return true;
         }
         let verified =
-            self.with_machine(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine));
+            self.run_command(binary, |disk, machine| verify_database(&disk.read_all(owner)?, machine));
         !self.may_lack_state(&verified)
     }
 
@@ -155,7 +155,7 @@ impl NodeDisk {
             Some(entry) => entry.at,
             None => snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default(),
         };
-        self.with_machine(binary, |_, machine| {
+        self.run_command(binary, |_, machine| {
             verify_database(&survivor.durable, machine)?;
             let differs_from_log =
                 machine.stored().is_some_and(|stored| !stored.follows_log(last_position.index));

@@ -19,13 +19,13 @@ pub(super) struct Inventory {
     /// The logs before the last write.
     logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
-    last_changes: Vec<Change>,
+    last_write_changes: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
     decayed_batches: BTreeSet<(PartitionId, Offset)>,
     /// Contents of batches before they decayed.
     pub(super) original_batches: SortedMap<(PartitionId, Offset), Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
-    is_damaged: bool,
+    has_decayed: bool,
     /// Segment and offset of damage outside of payloads.
     pub(super) damaged_headers: Vec<(String, usize)>,
     pub(super) snapshots: SnapshotDamage,
@@ -42,7 +42,8 @@ impl Inventory {
 
     /// Checks the durable state that a new process has read, and resets the inventory to it.
     pub(super) fn on_opened(&mut self, durable: &Durable) {
-        let lacks_headers = |partition| self.decayed_batches.iter().any(|(id, _)| *id == partition);
+        let lacks_headers =
+            |partition| self.decayed_batches.iter().any(|(partition_id, _)| *partition_id == partition);
         let may_lack_producers = |partition| {
             self.is_foreign || self.truncated_partitions.contains(&partition) || lacks_headers(partition)
         };
@@ -52,17 +53,17 @@ impl Inventory {
         }
         // This copies the offsets of the batches, which have no payloads here.
         self.logs = durable.logs.map(|()| ());
-        self.last_changes = Vec::new();
+        self.last_write_changes = Vec::new();
         self.snapshots.current_position =
             durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default();
     }
 
     /// Records that the store begins to write a batch.
     pub(super) fn begin_write(&mut self, batch: &WriteBatch) {
-        for change in self.last_changes.drain(..) {
+        for change in self.last_write_changes.drain(..) {
             self.logs.note(&change);
         }
-        self.last_changes.clone_from(&batch.logs);
+        self.last_write_changes.clone_from(&batch.logs);
         if let Some(snapshot) = batch.compact.as_ref().or(batch.snapshot.as_ref()) {
             self.snapshots.current_position = snapshot.at;
         }
@@ -86,7 +87,7 @@ impl Inventory {
     /// Returns the logs with the changes of the last write.
     fn latest_logs(&self) -> Logs<()> {
         let mut logs = self.logs.clone();
-        for change in &self.last_changes {
+        for change in &self.last_write_changes {
             logs.note(change);
         }
         logs
@@ -94,7 +95,7 @@ impl Inventory {
 
     pub(super) fn record_decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
         self.decayed_batches.extend(batches);
-        self.is_damaged = true;
+        self.has_decayed = true;
     }
 
     pub(super) fn on_repaired(&mut self, batch: (PartitionId, Offset)) {
@@ -115,17 +116,17 @@ impl Inventory {
     fn clear_damage(&mut self) {
         self.decayed_batches.clear();
         self.damaged_headers.clear();
-        self.is_damaged = false;
+        self.has_decayed = false;
     }
 
     pub(super) fn has_decayed(&self) -> bool {
-        self.is_damaged
+        self.has_decayed
     }
 
     /// Returns the batches that have decayed, and are still in their logs.
     pub(super) fn lost_batches(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        let is_in_log = |(id, first): &(PartitionId, Offset)| {
-            self.logs.get(*id).is_some_and(|log| log.find(*first).is_some())
+        let is_in_log = |(partition_id, first): &(PartitionId, Offset)| {
+            self.logs.get(*partition_id).is_some_and(|log| log.find(*first).is_some())
         };
         self.decayed_batches.iter().copied().filter(is_in_log)
     }

@@ -12,9 +12,9 @@ pub(crate) struct Address {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum NameVariant {
     /// The original name.
-    First,
+    Original,
     /// An alias of the original name.
-    Second,
+    Alias,
     /// The name after all nodes have moved to other addresses.
     Moved,
 }
@@ -35,20 +35,20 @@ pub(crate) struct Names {
 impl Names {
     /// Returns the name that a node advertises for itself.
     pub(crate) fn own(self, node: u64) -> Address {
-        Address { node, variant: if self.have_moved { NameVariant::Moved } else { NameVariant::First } }
+        Address { node, variant: if self.have_moved { NameVariant::Moved } else { NameVariant::Original } }
     }
 
     /// Returns the name of a peer in the configuration file of `node`.
     pub(crate) fn name_in_config(self, node: u64, peer: u64) -> Address {
         // Half of all pairs of nodes know each other by their aliases.
         let is_alias = self.use_aliases && (node + peer) % 2 == 1;
-        if is_alias { Address { node: peer, variant: NameVariant::Second } } else { self.own(peer) }
+        if is_alias { Address { node: peer, variant: NameVariant::Alias } } else { self.own(peer) }
     }
 
     /// Checks that the name resolves to a node at this time.
     pub(crate) fn resolves(self, address: Address) -> bool {
         match address.variant {
-            NameVariant::First | NameVariant::Second => !self.have_moved,
+            NameVariant::Original | NameVariant::Alias => !self.have_moved,
             NameVariant::Moved => self.have_moved,
         }
     }
@@ -59,8 +59,8 @@ impl Address {
     pub(crate) fn name(self) -> PeerName {
         let Address { node, variant } = self;
         let name = match variant {
-            NameVariant::First => format!("node{node}:9093"),
-            NameVariant::Second => format!("node{node}.second:9093"),
+            NameVariant::Original => format!("node{node}:9093"),
+            NameVariant::Alias => format!("node{node}.second:9093"),
             NameVariant::Moved => format!("node{node}.moved:9093"),
         };
         name.parse().expect("a sound name")
@@ -68,7 +68,7 @@ impl Address {
 
     /// Checks whether this is the alias of a node.
     pub(crate) fn is_alias(self) -> bool {
-        self.variant == NameVariant::Second
+        self.variant == NameVariant::Alias
     }
 
     /// Parses a name that [`Address::name`] has built.
@@ -80,9 +80,9 @@ impl Address {
     pub(crate) fn parse(name: &PeerName) -> Option<Address> {
         let host = name.host().strip_prefix("node")?;
         let (node, variant) = match host.split_once('.') {
-            Some((node, "second")) => (node, NameVariant::Second),
+            Some((node, "second")) => (node, NameVariant::Alias),
             Some((node, _)) => (node, NameVariant::Moved),
-            None => (host, NameVariant::First),
+            None => (host, NameVariant::Original),
         };
         Some(Address { node: node.parse().ok()?, variant })
     }

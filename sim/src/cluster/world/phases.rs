@@ -38,7 +38,7 @@ pub(super) struct Phases {
     /// Time until which the world delays the result of a job, which a request may be waiting for.
     job_delayed_until: u64,
     /// Bytes that were fetched of a large state that the quorum awaits.
-    awaited_bytes: u64,
+    fetched_state_bytes: u64,
 }
 
 impl Phases {
@@ -73,10 +73,12 @@ impl Phases {
         let bits_max = 3 * 8 * planned_shape.on_disk.map_or(0, |limits| limits.capacity);
         let transfer_deadline =
             planned_shape.faults_until + planned_shape.service_bound() + bits_max / planned_shape.link_kbits;
-        if fetched_bytes > self.awaited_bytes && now < checkers.recovery.deadline().min(transfer_deadline) {
+        if fetched_bytes > self.fetched_state_bytes
+            && now < checkers.recovery.deadline().min(transfer_deadline)
+        {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
-        self.awaited_bytes = fetched_bytes;
+        self.fetched_state_bytes = fetched_bytes;
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
@@ -146,9 +148,10 @@ impl Phases {
         if self.is_settled {
             return None;
         }
-        let complaint = checkers.health_complaint(Duration::from_millis(shape.work_until), present_nodes);
+        let health_complaint =
+            checkers.health_complaint(Duration::from_millis(shape.work_until), present_nodes);
         if shape.is_monitored
-            && let Some(description) = complaint
+            && let Some(description) = health_complaint
         {
             return Some((Rule::Health, description));
         }
@@ -185,10 +188,10 @@ impl Phases {
             checkers.on_converged(shape, present_nodes);
             return true;
         };
-        let hash =
+        let obstacle_hash =
             xxh3_64(description.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
-        if hash != self.last_obstacle_hash {
-            self.last_obstacle_hash = hash;
+        if obstacle_hash != self.last_obstacle_hash {
+            self.last_obstacle_hash = obstacle_hash;
             self.obstacle_changed_at = now;
         }
         if now >= shape.ends {

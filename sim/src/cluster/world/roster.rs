@@ -34,15 +34,15 @@ pub(super) struct Roster {
     /// Latest release of the application.
     latest_release: u16,
     /// The node of each host that has joined with a token.
-    joined: SortedMap<u64, JoinedNode>,
+    joined_nodes: SortedMap<u64, JoinedNode>,
     /// Hosts on which an operator has installed the latest versions.
-    upgraded: BTreeSet<u64>,
+    upgraded_hosts: BTreeSet<u64>,
     /// Hosts whose nodes do not start until an operator starts them.
-    stopped: BTreeSet<u64>,
+    stopped_hosts: BTreeSet<u64>,
     /// Nodes that never start again.
-    retired: BTreeSet<u64>,
+    retired_ids: BTreeSet<u64>,
     /// Hosts of lost nodes that run again, beside the cluster that has gone on without them.
-    returned: BTreeSet<u64>,
+    returned_hosts: BTreeSet<u64>,
 }
 
 /// What a node has learned when it joined with a token.
@@ -57,16 +57,16 @@ impl Roster {
         let latest_release = app.releases();
         let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest_release);
         let spare_host = shape.nodes + 1;
-        let stopped = [spare_host].into();
+        let stopped_hosts = [spare_host].into();
         Roster {
             shape,
             upgrades,
             latest_release,
-            joined: SortedMap::new(),
-            upgraded: BTreeSet::new(),
-            stopped,
-            retired: BTreeSet::new(),
-            returned: BTreeSet::new(),
+            joined_nodes: SortedMap::new(),
+            upgraded_hosts: BTreeSet::new(),
+            stopped_hosts,
+            retired_ids: BTreeSet::new(),
+            returned_hosts: BTreeSet::new(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Roster {
 
     /// Returns the ID of the node on a host.
     pub(super) fn id(&self, host: u64) -> u64 {
-        self.joined.get(&host).map_or(host, |node| node.id.value())
+        self.joined_nodes.get(&host).map_or(host, |node| node.id.value())
     }
 
     /// Returns the time before which a host has no node.
@@ -87,35 +87,35 @@ impl Roster {
 
     /// Checks that the supervisor of a host starts its node.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
-        let is_out = self.retired.contains(&self.id(host)) && !self.has_returned(host);
-        !self.stopped.contains(&host) && !is_out
+        let is_retired = self.retired_ids.contains(&self.id(host)) && !self.has_returned(host);
+        !self.stopped_hosts.contains(&host) && !is_retired
     }
 
     /// Lets a lost node start again, until it is retired a second time.
     pub(super) fn bring_back(&mut self, host: u64) {
-        self.returned.insert(host);
+        self.returned_hosts.insert(host);
     }
 
     pub(super) fn has_returned(&self, host: u64) -> bool {
-        self.returned.contains(&host)
+        self.returned_hosts.contains(&host)
     }
 
     pub(super) fn stop(&mut self, host: u64) {
-        self.stopped.insert(host);
+        self.stopped_hosts.insert(host);
     }
 
     pub(super) fn start(&mut self, host: u64) {
-        self.stopped.remove(&host);
+        self.stopped_hosts.remove(&host);
     }
 
     /// Records that the node of a host is out for good: it was removed or lost, or it refuses to start on its disk.
     pub(super) fn retire(&mut self, host: u64) {
-        self.retired.insert(self.id(host));
-        self.returned.remove(&host);
+        self.retired_ids.insert(self.id(host));
+        self.returned_hosts.remove(&host);
     }
 
     pub(super) fn upgrade(&mut self, host: u64) {
-        self.upgraded.insert(host);
+        self.upgraded_hosts.insert(host);
     }
 
     /// Installs a new node on a host.
@@ -123,7 +123,7 @@ impl Roster {
         if host != self.spare_host() {
             checkers.on_replacement(id, self.id(host));
         }
-        self.joined.insert(host, JoinedNode { id, peers });
+        self.joined_nodes.insert(host, JoinedNode { id, peers });
         self.upgrade(host);
     }
 
@@ -134,12 +134,12 @@ impl Roster {
 
     /// Returns the highest feature level of a process that starts at this time.
     pub(super) fn features(&self, host: u64, at_millis: u64) -> u16 {
-        if self.upgraded.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at_millis) }
+        if self.upgraded_hosts.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at_millis) }
     }
 
     /// Returns the release of the application in a process that starts at this time.
     pub(super) fn release(&self, host: u64, at_millis: u64) -> u16 {
-        if self.upgraded.contains(&host) {
+        if self.upgraded_hosts.contains(&host) {
             self.latest_release
         } else {
             self.upgrades.release(host, at_millis)
@@ -148,7 +148,7 @@ impl Roster {
 
     /// Checks whether a host has run a later release of the application before.
     pub(super) fn was_downgraded(&self, host: u64, at_millis: u64) -> bool {
-        !self.upgraded.contains(&host) && self.upgrades.was_rolled_back(host, at_millis)
+        !self.upgraded_hosts.contains(&host) && self.upgrades.was_rolled_back(host, at_millis)
     }
 
     /// Returns when the node of a host may bootstrap a cluster.
@@ -173,7 +173,7 @@ impl Roster {
         let shape = &self.shape;
         let id = self.id(host);
         let address = names.own(host).name();
-        let peers = match self.joined.get(&host) {
+        let peers = match self.joined_nodes.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != address).cloned().collect(),
             None => {
                 shape.peers(host).into_iter().map(|peer| names.name_in_config(host, peer).name()).collect()
@@ -203,10 +203,10 @@ impl Roster {
         let effective_faults = scenario.faults.iter().filter(|window| effects.had(window.id));
         let lost_ids = lost_nodes(effective_faults)
             .into_iter()
-            .chain(self.retired.iter().copied())
+            .chain(self.retired_ids.iter().copied())
             .chain(checkers.removed_nodes());
         let lost_ids = checkers.add_stranded_joiners(&scenario.shape, lost_ids.collect());
-        let hosts = (1..=self.shape.nodes).chain(self.joined.keys().copied());
+        let hosts = (1..=self.shape.nodes).chain(self.joined_nodes.keys().copied());
         hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
     }
 }

@@ -77,7 +77,7 @@ pub(super) struct StoredDisk {
 }
 
 impl StoredDisk {
-    pub(super) fn on(medium: impl Medium + 'static) -> StoredDisk {
+    pub(super) fn new_on(medium: impl Medium + 'static) -> StoredDisk {
         StoredDisk {
             medium: Box::new(medium),
             store: None,
@@ -88,7 +88,7 @@ impl StoredDisk {
     }
 
     /// Cuts the power right after the command of an operator, and returns its result. All that it did must be durable.
-    pub(super) fn end_command<T>(&self, result: T) -> T {
+    pub(super) fn cut_power_after_command<T>(&self, result: T) -> T {
         self.medium.settle();
         let (cut, mut rng) = offline::power_loss();
         self.medium.cut(cut, &mut rng);
@@ -169,8 +169,8 @@ impl StoredDisk {
             }
         }
         if matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass) && !has_failed {
-            let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
-            if let Ok(durable) = verified.and_then(|mut store| store.recover()) {
+            let read_only_store = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
+            if let Ok(durable) = read_only_store.and_then(|mut store| store.recover()) {
                 self.inventory.on_verified(&durable);
             }
         }
@@ -180,16 +180,16 @@ impl StoredDisk {
     pub(super) fn plan_decay(
         &mut self,
         owner: &Owner,
-        (partition, from): (PartitionId, Offset),
+        (partition, offset): (PartitionId, Offset),
         hits_header: bool,
     ) -> Option<Decay> {
-        let batches = self.store().read(&single_batch_read(partition, from)).ok()?;
+        let batches = self.store().read(&single_batch_read(partition, offset)).ok()?;
         Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, hits_header)
     }
 
     pub(super) fn decay(&mut self, decay: Decay) {
-        for &(partition, from) in &decay.lost_batches {
-            let batches = self.store().read(&single_batch_read(partition, from)).unwrap_or_default();
+        for &(partition, offset) in &decay.lost_batches {
+            let batches = self.store().read(&single_batch_read(partition, offset)).unwrap_or_default();
             self.inventory
                 .original_batches
                 .extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));

@@ -67,18 +67,18 @@ struct Run<'a, R: DatabaseRig> {
 impl<R: DatabaseRig> Run<'_, R> {
     /// Opens the database and commits, until the first error.
     fn run_process(&mut self, rng: &mut Stream) -> Option<R::Database> {
-        let (mut database, last_number) = self.open(rng.chance(1, 6))?;
-        for number in last_number + 1..=last_number + rng.below(COMMITS_MAX + 1) {
+        let (mut database, recovered_commit) = self.open(rng.chance(1, 6))?;
+        for transaction in recovered_commit + 1..=recovered_commit + rng.below(COMMITS_MAX + 1) {
             self.set_sync_fault(false);
-            apply::<R>(&mut database, self.seed, number);
+            apply::<R>(&mut database, self.seed, transaction);
             let fails_sync = rng.chance(1, 3);
             self.set_sync_fault(fails_sync);
-            if let Err(error) = try_commit(&mut database, number, SYNC) {
+            if let Err(error) = try_commit(&mut database, transaction, SYNC) {
                 assert!(fails_sync, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
                 break;
             }
             self.medium.settle();
-            self.last_synced_commit = number;
+            self.last_synced_commit = transaction;
         }
         Some(database)
     }
@@ -92,14 +92,14 @@ impl<R: DatabaseRig> Run<'_, R> {
             Err(error) => panic!("after a failed sync, the database does not open ({error}); {ADVICE}"),
         };
         let recovered = committed_contents(&database);
-        let last_number = last_commit(&recovered);
+        let recovered_commit = last_commit(&recovered);
         assert!(
-            last_number >= self.last_synced_commit
-                && self.history.get(to_usize(last_number)) == Some(&recovered),
-            "after a failed sync, the database lacks commit {}, or the rows of commit {last_number}; {ADVICE}",
+            recovered_commit >= self.last_synced_commit
+                && self.history.get(to_usize(recovered_commit)) == Some(&recovered),
+            "after a failed sync, the database lacks commit {}, or the rows of commit {recovered_commit}; {ADVICE}",
             self.last_synced_commit
         );
-        Some((database, last_number))
+        Some((database, recovered_commit))
     }
 
     fn set_sync_fault(&self, fails_next_sync: bool) {

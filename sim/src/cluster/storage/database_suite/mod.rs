@@ -39,16 +39,16 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
     let mut database = create::<R>(&medium);
     let history = history::<R>(seed, TRANSACTIONS);
     let mut views = Vec::new();
-    for (number, contents_before) in (1..=TRANSACTIONS).zip(&history) {
-        apply::<R>(&mut database, seed, number);
+    for (transaction, contents_before) in (1..=TRANSACTIONS).zip(&history) {
+        apply::<R>(&mut database, seed, transaction);
         views.push(view_of(&database));
         assert_eq!(
             committed_contents(&database),
             *contents_before,
             "a view must show the last commit, and not the open transaction"
         );
-        let syncs = number.is_multiple_of(3);
-        commit(&mut database, number, syncs);
+        let syncs = transaction.is_multiple_of(3);
+        commit(&mut database, transaction, syncs);
     }
     for (view, expected) in views.iter().zip(&history) {
         assert_eq!(contents(view), *expected, "later commits must not change a view");
@@ -64,12 +64,12 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
 ///
 /// Panics if the database violates this.
 pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
-    let test = format!("{} {seed}", core::any::type_name::<R>());
+    let test_name = format!("{} {seed}", core::any::type_name::<R>());
     match KillPlan::from_environment() {
-        Some(plan) if plan.test == test => commit_until_killed::<R>(&plan, seed),
+        Some(plan) if plan.test == test_name => commit_until_killed::<R>(&plan, seed),
         // This process is the child of another test.
         Some(_) => {}
-        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test, seed),
+        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test_name, seed),
         None => cut_inside_commits::<R>(seed),
     }
 }
@@ -79,26 +79,26 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     // Some engines write only when they sync. In the others, nearly all kills of a synced commit would hit the wait for
     // the disk. So half of the children sync every commit.
     let always_syncs = plan.last_survived.is_multiple_of(2);
-    for number in 1..u64::MAX {
-        apply::<R>(&mut database, seed, number);
-        plan.commit(number, || {
-            commit(&mut database, number, always_syncs || number + 1 == plan.last_survived)
+    for transaction in 1..u64::MAX {
+        apply::<R>(&mut database, seed, transaction);
+        plan.commit(transaction, || {
+            commit(&mut database, transaction, always_syncs || transaction + 1 == plan.last_survived)
         });
     }
 }
 
-fn kill_inside_commits<R: DatabaseRig>(test: &str, seed: u64) {
-    let mut expected = Vec::new();
+fn kill_inside_commits<R: DatabaseRig>(test_name: &str, seed: u64) {
+    let mut twin_history = Vec::new();
     let mut rng = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILL_COUNT {
         let medium = R::Medium::default();
         let last_survived = rng.between(2, TRANSACTIONS);
-        child::kill_in_commit(test, medium.real_path().expect("it has a path"), last_survived, &mut rng);
-        let (number, recovered) = reopen::<R>(&medium);
-        if to_usize(number) >= expected.len() {
-            expected = history::<R>(seed, number + TRANSACTIONS);
+        child::kill_in_commit(test_name, medium.real_path().expect("it has a path"), last_survived, &mut rng);
+        let (recovered_commit, recovered) = reopen::<R>(&medium);
+        if to_usize(recovered_commit) >= twin_history.len() {
+            twin_history = history::<R>(seed, recovered_commit + TRANSACTIONS);
         }
-        check_after_crash(number, &recovered, &expected, last_survived - 1, Cut::Killed);
+        check_after_crash(recovered_commit, &recovered, &twin_history, last_survived - 1, Cut::Killed);
     }
 }
 
@@ -106,20 +106,22 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = history::<R>(seed, TRANSACTIONS);
     let mut rng = Seed::new(seed).stream("crashes", 0);
     let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
-    for (last_number, cut) in (1..=TRANSACTIONS).flat_map(|last_number| cuts.map(|cut| (last_number, cut))) {
+    for (last_transaction, cut) in
+        (1..=TRANSACTIONS).flat_map(|last_transaction| cuts.map(|cut| (last_transaction, cut)))
+    {
         let medium = R::Medium::default();
         let mut database = create::<R>(&medium);
         let mut last_synced_commit = 0;
-        for number in 1..=last_number {
+        for number in 1..=last_transaction {
             medium.settle();
             let syncs = rng.chance(1, 2);
             apply::<R>(&mut database, seed, number);
             commit(&mut database, number, syncs);
-            if syncs && number < last_number {
+            if syncs && number < last_transaction {
                 last_synced_commit = number;
             }
         }
-        apply::<R>(&mut database, seed, last_number + 1);
+        apply::<R>(&mut database, seed, last_transaction + 1);
         medium.cut(cut, &mut rng);
         drop(database);
         let (number, recovered) = reopen::<R>(&medium);
@@ -135,20 +137,20 @@ fn reopen<R: DatabaseRig>(medium: &R::Medium) -> (u64, Contents) {
 }
 
 fn check_after_crash(
-    number: u64,
+    recovered_commit: u64,
     recovered: &Contents,
     history: &[Contents],
     last_synced_commit: u64,
     cut: Cut,
 ) {
     assert!(
-        number >= last_synced_commit,
-        "commit {last_synced_commit} was synced, but a crash ({cut:?}) has left commit {number}"
+        recovered_commit >= last_synced_commit,
+        "commit {last_synced_commit} was synced, but a crash ({cut:?}) has left commit {recovered_commit}"
     );
     assert_eq!(
         Some(recovered),
-        usize::try_from(number).ok().and_then(|number| history.get(number)),
-        "after a crash ({cut:?}), the journal is that of commit {number}, but the rows are not; write both in one transaction"
+        usize::try_from(recovered_commit).ok().and_then(|recovered_commit| history.get(recovered_commit)),
+        "after a crash ({cut:?}), the journal is that of commit {recovered_commit}, but the rows are not; write both in one transaction"
     );
 }
 
@@ -186,16 +188,16 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     } else {
         copy = copy_rows::<R>(&view, copy, &copy_medium);
     }
-    for number in TRANSACTIONS + 2..=2 * TRANSACTIONS {
+    for transaction in TRANSACTIONS + 2..=2 * TRANSACTIONS {
         assert_eq!(
             committed_contents(&copy).rows,
             committed_contents(&original).rows,
             "a copy must have the rows of the original"
         );
-        let copy_answers = apply::<R>(&mut copy, seed, number);
-        commit(&mut copy, number, NO_SYNC);
-        let original_answers = apply::<R>(&mut original, seed, number);
-        commit(&mut original, number, NO_SYNC);
+        let copy_answers = apply::<R>(&mut copy, seed, transaction);
+        commit(&mut copy, transaction, NO_SYNC);
+        let original_answers = apply::<R>(&mut original, seed, transaction);
+        commit(&mut original, transaction, NO_SYNC);
         assert_eq!(
             copy_answers, original_answers,
             "a copy must answer like the original; does `rows` leave out a part of the state?"
@@ -205,9 +207,9 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
 
 fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create::<R>(medium);
-    for number in 1..=TRANSACTIONS {
-        apply::<R>(&mut database, seed, number);
-        commit(&mut database, number, number == TRANSACTIONS);
+    for transaction in 1..=TRANSACTIONS {
+        apply::<R>(&mut database, seed, transaction);
+        commit(&mut database, transaction, transaction == TRANSACTIONS);
     }
     database
 }

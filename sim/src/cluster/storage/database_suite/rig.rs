@@ -67,12 +67,12 @@ pub(super) fn rows_after(
     limit: usize,
 ) -> Rows {
     let mut rows = Rows::new();
-    let mut add = |key: &[u8], value: &[u8]| {
+    let mut visit_row = |key: &[u8], value: &[u8]| {
         assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
         rows.push((key.to_vec(), value.to_vec()));
         rows.len() < limit
     };
-    view.rows_as(*version, after, &mut add).expect(NO_FAULT);
+    view.rows_as(*version, after, &mut visit_row).expect(NO_FAULT);
     rows
 }
 
@@ -152,20 +152,20 @@ pub(super) fn commit(database: &mut impl Database, number: u64, sync: bool) {
 }
 
 /// Returns what a database holds after each of its first transactions, beginning with none.
-pub(super) fn history<R: DatabaseRig>(seed: u64, transactions: u64) -> Vec<Contents> {
+pub(super) fn history<R: DatabaseRig>(seed: u64, transaction_count: u64) -> Vec<Contents> {
     let medium = R::Medium::default();
     let mut twin = create::<R>(&medium);
-    let mut snapshots = vec![committed_contents(&twin)];
-    for number in 1..=transactions {
+    let mut history = vec![committed_contents(&twin)];
+    for number in 1..=transaction_count {
         apply::<R>(&mut twin, seed, number);
         commit(&mut twin, number, NO_SYNC);
         let twin_contents = committed_contents(&twin);
         let expected: Vec<u64> =
             (number.saturating_sub(2).max(1)..=number).map(|kept| kept * RECORD_STRIDE).collect();
         assert_eq!(twin_contents.journal, expected, "`commit` must apply all changes of the journal");
-        snapshots.push(twin_contents);
+        history.push(twin_contents);
     }
-    snapshots
+    history
 }
 
 pub(super) fn last_commit(contents: &Contents) -> u64 {

@@ -102,8 +102,8 @@ impl Life {
         }
         if let Some(snapshot) = self.saved_snapshot.take() {
             // The node compacts its log up to its own snapshot, and replaces its log by that of a leader.
-            let is_own = snapshot.at.index <= self.last_position().index;
-            if is_own {
+            let is_own_snapshot = snapshot.at.index <= self.last_position().index;
+            if is_own_snapshot {
                 batch.compact = Some(snapshot);
             } else {
                 batch.snapshot = Some(snapshot);
@@ -111,7 +111,7 @@ impl Life {
             return Step::Write(batch);
         }
         match self.rng.below(8) {
-            0 => return self.save(),
+            0 => return self.random_snapshot_save(),
             1 => batch.boot = Some(self.durable.boot.next()),
             2 => self.add_vote(&mut batch),
             _ => self.add_entries(&mut batch),
@@ -127,12 +127,12 @@ impl Life {
         let mut logs = self.records.clone();
         let mut changes = Vec::new();
         for _ in 0..self.rng.between(1, 6) {
-            let number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
-            let partition = PartitionId { topic: TopicId::new(7), number };
+            let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
+            let partition = PartitionId { topic: TopicId::new(7), number: partition_number };
             let (start, end) =
                 logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
             let any_offset = Offset::new(self.rng.between(start, end + 1));
-            let what = match self.rng.below(24) {
+            let operation = match self.rng.below(24) {
                 0 => What::Remove,
                 1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
                 2 | 3 => What::Truncate(any_offset),
@@ -140,7 +140,7 @@ impl Life {
                 6 | 7 => What::Committed(any_offset),
                 _ => What::Append(self.random_batch(Offset::new(end))),
             };
-            let change = Change { partition, what };
+            let change = Change { partition, what: operation };
             logs.apply(&change);
             changes.push(change);
         }
@@ -229,7 +229,7 @@ impl Life {
     }
 
     /// Saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
-    fn save(&mut self) -> Step {
+    fn random_snapshot_save(&mut self) -> Step {
         let snapshot_index = self.snapshot_position().index.value();
         let last_index = self.last_position().index.value();
         let index = LogIndex::new(self.rng.between(snapshot_index + 1, last_index + 4));
@@ -280,9 +280,9 @@ pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     let mut generator = Life::new(seed);
     let mut store = rig.open().expect("an empty disk");
     assert_eq!(store.recover(), Ok(Durable::default()));
-    for number in 0..step_count {
+    for step_number in 0..step_count {
         let step = advance(&rig, &mut store, &mut generator);
-        if number % 7 == 0 {
+        if step_number % 7 == 0 {
             drop(store);
             rig.settle();
             store = rig.open().expect("a sound disk");
@@ -304,19 +304,19 @@ pub fn survives_every_cut<R: Rig>(seed: u64, step_count: u64) {
         if let Step::Write(batch) = &step {
             state_after.apply(batch);
         }
-        at_each_cut(&rig, &step, |copy, store, crash_point| {
-            copy.cut(crash_point, &mut rng);
+        at_each_cut(&rig, &step, |disk_copy, store, crash_point| {
+            disk_copy.cut(crash_point, &mut rng);
             drop(store);
             let mut store =
-                copy.open().unwrap_or_else(|error| panic!("cut {crash_point} of {step:?}: {error}"));
+                disk_copy.open().unwrap_or_else(|error| panic!("cut {crash_point} of {step:?}: {error}"));
             let recovered = store.recover().expect("it was opened");
             assert!(
                 recovered == state_before || recovered == state_after,
                 "cut {crash_point} of {step:?}: {recovered:?}"
             );
-            copy.settle();
-            let is_done = recovered == state_after;
-            check_continues(copy, store, &step, is_done, generator.clone());
+            disk_copy.settle();
+            let was_durable = recovered == state_after;
+            check_continues(disk_copy, store, &step, was_durable, generator.clone());
         });
         generator.done(&step);
     }
@@ -324,24 +324,31 @@ pub fn survives_every_cut<R: Rig>(seed: u64, step_count: u64) {
 
 /// Repeats the operation that was interrupted, then continues with others.
 ///
-/// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
-fn check_continues<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut generator: Life) {
+/// The records of partitions are not repeated if the operation `was_durable`: they would be appended a second time.
+fn check_continues<R: Rig>(
+    rig: &R,
+    mut store: R::Store,
+    step: &Step,
+    was_durable: bool,
+    mut generator: Life,
+) {
     let repeated_step = match step {
-        Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
+        Step::Write(batch) if was_durable => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
         Step::Write(_) | Step::Save(_) => step.clone(),
     };
     carry_out(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
     generator.done(step);
-    for number in 0..25 {
-        if number % 8 == 0 {
-            let copy = rig.copy();
-            let mut reopened_store =
-                copy.open().unwrap_or_else(|error| panic!("{number} steps after {step:?}: {error}"));
+    for step_number in 0..25 {
+        if step_number % 8 == 0 {
+            let disk_copy = rig.copy();
+            let mut reopened_store = disk_copy
+                .open()
+                .unwrap_or_else(|error| panic!("{step_number} steps after {step:?}: {error}"));
             assert_eq!(
                 reopened_store.recover().expect("it was opened"),
                 generator.durable,
-                "{number} steps after {step:?}"
+                "{step_number} steps after {step:?}"
             );
             generator.check_records(&mut reopened_store);
         }
@@ -356,10 +363,10 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, step_count: u64) {
     let mut rng = Seed::new(seed).stream("fate", 0);
     for _ in 0..step_count {
         let step = generator.step();
-        at_each_cut(&rig, &step, |copy, store, crash_point| {
-            copy.kill(crash_point, &mut rng);
+        at_each_cut(&rig, &step, |disk_copy, store, crash_point| {
+            disk_copy.kill(crash_point, &mut rng);
             drop(store);
-            check_survives_power_loss(copy, &mut rng, &format!("killed at {crash_point} of {step:?}"));
+            check_survives_power_loss(disk_copy, &mut rng, &format!("killed at {crash_point} of {step:?}"));
         });
         generator.done(&step);
     }
@@ -368,14 +375,14 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, step_count: u64) {
 /// Calls `interrupt` for each point at which the step can be cut, on a copy of the disk. Then completes it on `rig`.
 fn at_each_cut<R: Rig>(rig: &R, step: &Step, mut interrupt: impl FnMut(&R, R::Store, usize)) {
     for crash_point in 0.. {
-        let copy = rig.copy();
-        let mut store = copy.open().expect("a sound disk");
-        copy.settle();
+        let disk_copy = rig.copy();
+        let mut store = disk_copy.open().expect("a sound disk");
+        disk_copy.settle();
         carry_out(&mut store, step).expect("a sound disk");
-        if crash_point >= copy.cuts() {
+        if crash_point >= disk_copy.cuts() {
             break;
         }
-        interrupt(&copy, store, crash_point);
+        interrupt(&disk_copy, store, crash_point);
     }
     let mut store = rig.open().expect("a sound disk");
     carry_out(&mut store, step).expect("a sound disk");
@@ -388,21 +395,21 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
     let rig = R::empty();
     let mut generator = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
-    let mut in_flight = None;
-    for process in 0..6 {
+    let mut interrupted_step = None;
+    for process_number in 0..6 {
         if rng.chance(1, 2) {
             // The power fails right after a start.
-            check_survives_power_loss(&rig, &mut rng, &format!("process {process}"));
+            check_survives_power_loss(&rig, &mut rng, &format!("process {process_number}"));
         }
-        let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
+        let mut store = rig.open().unwrap_or_else(|error| panic!("process {process_number}: {error}"));
         rig.settle();
         let recovered = store.recover().expect("it was opened");
-        if let Some(step) = in_flight.take()
+        if let Some(step) = interrupted_step.take()
             && recovered != generator.durable
         {
             generator.done(&step);
         }
-        assert!(recovered == generator.durable, "process {process} finds another state");
+        assert!(recovered == generator.durable, "process {process_number} finds another state");
         // No batch of this process refers to a snapshot that the last one has saved.
         generator.take_saved();
         generator.check_records(&mut store);
@@ -423,7 +430,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         } else {
             rig.cut(crash_point, &mut rng)
         }
-        in_flight = Some(step);
+        interrupted_step = Some(step);
     }
 }
 
@@ -489,13 +496,13 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, try_count: u64) {
     drop(store);
     rig.settle();
     let mut refusal_count = 0;
-    for number in 0..try_count {
-        let copy = rig.copy();
-        copy.rot(&mut Seed::new(seed).stream("rot", number));
-        match copy.open().and_then(|mut store| store.recover()) {
+    for try_number in 0..try_count {
+        let disk_copy = rig.copy();
+        disk_copy.rot(&mut Seed::new(seed).stream("rot", try_number));
+        match disk_copy.open().and_then(|mut store| store.recover()) {
             Ok(recovered) => assert!(
                 recovered == generator.durable || recovered == state_before_last_batch,
-                "corruption must be an error, but damaged disk {number} was read as {recovered:?}"
+                "corruption must be an error, but damaged disk {try_number} was read as {recovered:?}"
             ),
             Err(_) => refusal_count += 1,
         }
@@ -507,8 +514,8 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, step_count: u64, try_count: u64) {
 pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     open_as(&owner()).expect("an empty disk");
     open_as(&owner()).expect("its own disk");
-    let other = Owner { node: node(2), ..owner() };
-    assert!(open_as(&other).is_err(), "another node's disk");
+    let other_owner = Owner { node: node(2), ..owner() };
+    assert!(open_as(&other_owner).is_err(), "another node's disk");
 }
 
 /// Checks that two stores have the same contents after each operation of the same sequence.

@@ -31,9 +31,9 @@ pub(super) struct NodeDisk {
     pub(super) database: DatabaseDisk,
     /// Whether an idle store does its maintenance.
     pub(super) is_compaction_enabled: bool,
-    write: Option<Write>,
+    pending_write: Option<PendingWrite>,
     /// The last upkeep, with its result.
-    upkeep: Option<(Upkeep, UpkeepResult)>,
+    last_upkeep: Option<(Upkeep, UpkeepResult)>,
     /// Whether a change of the store has failed in this process.
     has_failed: bool,
     /// Whether the node has changed the store after a change had failed, which is a bug.
@@ -41,11 +41,11 @@ pub(super) struct NodeDisk {
 }
 
 /// The task of a write in progress.
-enum Write {
+enum PendingWrite {
     /// It runs when its result is due, or before the next task.
     Deferred(StoreTask),
     /// It has run, and this is its result.
-    Started(NodeInput),
+    Executed(NodeInput),
 }
 
 enum LogDisk {
@@ -102,15 +102,15 @@ impl NodeDisk {
             #[cfg(not(feature = "cluster"))]
             Store::Redb => unreachable!("an application runs on the segment log"),
             #[cfg(feature = "cluster")]
-            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::on(Device::default()))),
-            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::on(SimFolder::default()))),
+            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::new_on(Device::default()))),
+            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::new_on(SimFolder::default()))),
         };
         NodeDisk {
             log,
             database: DatabaseDisk::default(),
             is_compaction_enabled: false,
-            write: None,
-            upkeep: None,
+            pending_write: None,
+            last_upkeep: None,
             has_failed: false,
             was_changed_after_failure: false,
         }
@@ -121,8 +121,8 @@ impl NodeDisk {
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         self.has_failed = false;
         let durable = self.open_once(owner)?;
-        let verdict = durable.check(owner.node);
-        if !matches!(verdict, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
+        let consistency = durable.check(owner.node);
+        if !matches!(consistency, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
             return Ok(durable);
         }
         self.quarantine()?;
@@ -137,12 +137,16 @@ impl NodeDisk {
     }
 
     /// Forces a recovery with this node alone. Its process must have ended.
-    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<SurvivorState, BackupError> {
+    pub(super) fn force_recovery(
+        &mut self,
+        owner: &Owner,
+        wall_clock: WallSeconds,
+    ) -> Result<SurvivorState, BackupError> {
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
+            LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall_clock),
             LogDisk::Stored(disk) => {
-                let survivor = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall);
-                disk.end_command(survivor)
+                let survivor = offline::recover(disk.medium.open_offline(owner)?.as_mut(), owner, wall_clock);
+                disk.cut_power_after_command(survivor)
             }
         }
     }
@@ -159,7 +163,7 @@ impl NodeDisk {
             LogDisk::Stored(disk) => {
                 let backup =
                     offline::copy(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
-                disk.end_command(backup)
+                disk.cut_power_after_command(backup)
             }
         }
     }
@@ -169,19 +173,21 @@ impl NodeDisk {
         &mut self,
         owner: &Owner,
         offline_backup: &OfflineBackup,
-        wall: WallSeconds,
+        wall_clock: WallSeconds,
         database: Option<&state_machine::Stored>,
     ) -> Result<SurvivorState, BackupError> {
         self.wipe_log();
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::restore(owner, offline_backup, database, wall, |backup| {
-                backup.restore(disk.as_mut())
-            }),
+            LogDisk::Batches(disk) => {
+                offline::restore(owner, offline_backup, database, wall_clock, |backup| {
+                    backup.restore(disk.as_mut())
+                })
+            }
             LogDisk::Stored(disk) => {
-                let survivor = offline::restore(owner, offline_backup, database, wall, |backup| {
+                let survivor = offline::restore(owner, offline_backup, database, wall_clock, |backup| {
                     disk.medium.restore(owner, backup)
                 });
-                disk.end_command(survivor)
+                disk.cut_power_after_command(survivor)
             }
         }
     }
@@ -242,7 +248,7 @@ impl NodeDisk {
     /// Like [`cut`](Self::cut), for the log only.
     pub(super) fn cut_log(&mut self, cut: Cut, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
-        self.write = None;
+        self.pending_write = None;
         match &mut self.log {
             LogDisk::Batches(disk) => disk.cut(rng),
             LogDisk::Stored(disk) => disk.cut(cut, rng),
@@ -342,7 +348,7 @@ impl NodeDisk {
     }
 
     /// Undoes the decay of batches without the node.
-    pub(super) fn restore_batches(&mut self, task: &Upkeep) -> UpkeepResult {
+    pub(super) fn undo_decay(&mut self, task: &Upkeep) -> UpkeepResult {
         self.run_deferred_write();
         if self.has_failed || self.has_faults() {
             return UpkeepResult::Declined;
@@ -480,8 +486,8 @@ impl BatchDisk {
 
     fn cut(&mut self, rng: &mut Stream) -> InterruptedWrite {
         let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
-        let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
-        if fails || rng.chance(1, 2) {
+        let has_write_fault = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
+        if has_write_fault || rng.chance(1, 2) {
             return InterruptedWrite::Lost { is_typical: true };
         }
         self.apply(&batch);

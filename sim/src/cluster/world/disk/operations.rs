@@ -6,13 +6,13 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Snapshot;
 
-use super::{LogDisk, NodeDisk, Write};
+use super::{LogDisk, NodeDisk, PendingWrite};
 use crate::cluster::storage::block_device::DiskFaults;
 
 impl NodeDisk {
     /// Starts the task of a write. If the disk `is_deferred`, a snapshot that is saved meanwhile comes first.
     pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_deferred: bool) {
-        self.write = Some(Write::Deferred(task));
+        self.pending_write = Some(PendingWrite::Deferred(task));
         if !is_deferred {
             self.run_deferred_write();
         }
@@ -26,8 +26,10 @@ impl NodeDisk {
 
     /// Runs the task of a deferred write, if there is one.
     pub(in crate::cluster::world) fn run_deferred_write(&mut self) {
-        if let Some(Write::Deferred(task)) = self.write.take_if(|write| matches!(write, Write::Deferred(_))) {
-            self.write = Some(Write::Started(task.run(self)));
+        if let Some(PendingWrite::Deferred(task)) =
+            self.pending_write.take_if(|write| matches!(write, PendingWrite::Deferred(_)))
+        {
+            self.pending_write = Some(PendingWrite::Executed(task.run(self)));
         }
     }
 
@@ -35,7 +37,7 @@ impl NodeDisk {
     pub(in crate::cluster::world) fn complete(&mut self) -> Option<NodeInput> {
         self.run_deferred_write();
         self.settle();
-        let Write::Started(result) = self.write.take()? else { return None };
+        let PendingWrite::Executed(result) = self.pending_write.take()? else { return None };
         Some(result)
     }
 
@@ -53,7 +55,7 @@ impl NodeDisk {
 
     /// Checks whether the task of a write is in progress.
     pub(in crate::cluster::world) fn is_busy(&self) -> bool {
-        self.write.is_some()
+        self.pending_write.is_some()
     }
 
     /// Checks whether a change of the store has failed in this process.
@@ -63,7 +65,7 @@ impl NodeDisk {
 
     /// Takes the upkeep that the last task has done, with its result.
     pub(in crate::cluster::world) fn take_upkeep(&mut self) -> Option<(Upkeep, UpkeepResult)> {
-        self.upkeep.take()
+        self.last_upkeep.take()
     }
 
     /// Checks for a fault that is meant for a write of the node.
@@ -122,7 +124,7 @@ impl Storage for NodeDisk {
                 _ => Ok(UpkeepResult::Declined),
             }
         })?;
-        self.upkeep = Some((task.clone(), result.clone()));
+        self.last_upkeep = Some((task.clone(), result.clone()));
         Ok(result)
     }
 

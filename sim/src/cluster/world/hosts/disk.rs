@@ -31,7 +31,7 @@ pub(crate) struct SimDisk {
     pub(super) node: u64,
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     /// The tasks that pause during a lone write, if the process has a dedicated runtime.
-    pub(super) dedicated_tasks: Option<PauseGate>,
+    pub(super) dedicated_runtime_gate: Option<PauseGate>,
     /// Source of the durations of all operations.
     pub(super) rng: Stream,
     pub(super) shape: Shape,
@@ -48,9 +48,9 @@ pub(super) struct PendingOperation {
 
 impl SimDisk {
     /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
-    pub(crate) fn choose_runtime(&mut self, tasks: &PauseGate) {
+    pub(crate) fn choose_runtime(&mut self, pause_gate: &PauseGate) {
         let is_dedicated = self.rng.chance(1, 2);
-        self.dedicated_tasks = is_dedicated.then(|| tasks.clone());
+        self.dedicated_runtime_gate = is_dedicated.then(|| pause_gate.clone());
     }
 
     fn random_latency(&mut self) -> Duration {
@@ -92,13 +92,13 @@ impl Disk for SimDisk {
     /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
-        let Some(tasks) = self.dedicated_tasks.clone() else { return };
+        let Some(pause_gate) = self.dedicated_runtime_gate.clone() else { return };
         let Some(write) = self.pending.last() else { return };
         let until = (Instant::now() + PAUSE_MAX).min(write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
             tokio::task::yield_now().await;
-            let _blocked = tasks.block();
+            let _blocked = pause_gate.block();
             sleep_until(until).await;
         });
     }

@@ -32,7 +32,7 @@ pub(crate) struct NetworkState {
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
     old_address_until: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
-    lookup: fn(u64) -> IpAddr,
+    ip_of_host: fn(u64) -> IpAddr,
 }
 
 impl NetworkState {
@@ -40,7 +40,7 @@ impl NetworkState {
         network_faults: Arc<Mutex<NetworkFaults>>,
         node_faults: Arc<Mutex<NodeFaults>>,
         trace: Arc<Mutex<Trace>>,
-        lookup: fn(u64) -> IpAddr,
+        ip_of_host: fn(u64) -> IpAddr,
     ) -> NetworkState {
         let effects = Arc::clone(&lock(&node_faults).effects);
         let datagrams = Datagrams::new(network_faults, effects, trace);
@@ -49,7 +49,7 @@ impl NetworkState {
             node_faults,
             names: Arc::default(),
             old_address_until: Arc::default(),
-            lookup,
+            ip_of_host,
         }
     }
 
@@ -110,7 +110,7 @@ impl Resolver for SimResolver {
         if peer.is_alias() {
             lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
         }
-        let mut addresses = vec![SocketAddr::new((self.0.lookup)(peer.node), name.port())];
+        let mut addresses = vec![SocketAddr::new((self.0.ip_of_host)(peer.node), name.port())];
         if names.are_stale {
             // The earlier address comes first. While the name is outdated, it is the only one.
             let is_outdated =

@@ -18,18 +18,18 @@ use crate::kit::trace::Record;
 /// The checks that need to know the state machine `M`. By default, there are none.
 pub(crate) trait Inspect<M>: Describe {
     /// Checks a snapshot that `node` saves.
-    fn saves(&self, _checkers: &mut Checkers, _node: u64, _snapshot: &Snapshot) {}
+    fn check_saved_snapshot(&self, _checkers: &mut Checkers, _node: u64, _snapshot: &Snapshot) {}
 
     /// Checks the state machine of `node` after it has applied commands.
-    fn has_applied(&self, _checkers: &mut Checkers, _node: u64, _machine: &M) {}
+    fn check_applied_state(&self, _checkers: &mut Checkers, _node: u64, _machine: &M) {}
 }
 
 impl<A: Application> Inspect<A::Machine> for A {
-    fn saves(&self, checkers: &mut Checkers, node: u64, snapshot: &Snapshot) {
+    fn check_saved_snapshot(&self, checkers: &mut Checkers, node: u64, snapshot: &Snapshot) {
         checkers.on_snapshot_save(self, node, snapshot);
     }
 
-    fn has_applied(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
+    fn check_applied_state(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
         checkers.check_application(self, node, machine);
     }
 }
@@ -90,7 +90,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
             None => lock(&self.site.checkers).on_output(self.node, output),
         }
         if let Output::SaveSnapshot(snapshot) = output {
-            self.app.saves(&mut lock(&self.site.checkers), self.node, snapshot);
+            self.app.check_saved_snapshot(&mut lock(&self.site.checkers), self.node, snapshot);
         }
         if let Output::Event(Event::Standing(soft_state)) = output
             && soft_state.role == Role::Leader
@@ -101,8 +101,9 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
 
     fn settled(&mut self, now: Instant, node: &Node<Recorded<M>>) {
         node.assert_invariants();
-        let draw = |picture: &mut Picture| picture.settled(sim_nanos(), self.host, NodeView::of(node));
-        lock(&self.site.trace).draw(draw);
+        let add_to_picture =
+            |picture: &mut Picture| picture.settled(sim_nanos(), self.host, NodeView::of(node));
+        lock(&self.site.trace).draw(add_to_picture);
         let output_count = core::mem::take(&mut self.output_count);
         let mut checkers = lock(&self.site.checkers);
         checkers.set_time_without_ages(sim_nanos());
@@ -114,7 +115,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
             checkers.on_output(self.node, &output);
         }
         if !executed.is_empty() {
-            self.app.has_applied(&mut checkers, self.node, node.state_machine().machine());
+            self.app.check_applied_state(&mut checkers, self.node, node.state_machine().machine());
         }
         checkers.on_step(self.node, node.standing(), node.indexes());
         checkers.on_step_end(self.node, node, now);

@@ -53,13 +53,13 @@ pub(crate) struct RunCounts {
 }
 
 impl Site {
-    /// Creates a site without faults. `lookup` returns the IP address of a host.
+    /// Creates a site without faults. `ip_of_host` returns the IP address of a host.
     pub(crate) fn new(
         seed: Seed,
         shape: Shape,
         checkers: Checkers,
         trace: Arc<Mutex<Trace>>,
-        lookup: fn(u64) -> IpAddr,
+        ip_of_host: fn(u64) -> IpAddr,
     ) -> Site {
         let network_faults = shape.network(seed.child("weather", 0));
         let network_faults = Arc::new(Mutex::new(network_faults));
@@ -68,7 +68,7 @@ impl Site {
             Arc::clone(&network_faults),
             Arc::clone(&node_faults),
             Arc::clone(&trace),
-            lookup,
+            ip_of_host,
         );
         lock(&network.names).are_slow = shape.slow_names;
         lock(&network.names).are_stale = shape.stale_names;
@@ -119,16 +119,16 @@ impl Site {
         durable: Durable,
         seed: Seed,
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
-        let listen =
+        let bind_port =
             |port, seed| self.network.environment(Host(host), port, seed, hardware.pause_gate.clone());
         let gossip = if config.gossip.is_some() {
-            Some(listen(GOSSIP_PORT, seed.child("gossip endpoint", 0))?)
+            Some(bind_port(GOSSIP_PORT, seed.child("gossip endpoint", 0))?)
         } else {
             None
         };
         Ok(Parts {
             gossip,
-            seams: listen(PORT, seed)?,
+            seams: bind_port(PORT, seed)?,
             storage: self.disk(host, hardware, config, seed),
             durable,
             clock: hardware.clock.clone(),
@@ -141,7 +141,7 @@ impl Site {
             host,
             node: config.id.value(),
             disk: Arc::clone(&hardware.disk),
-            dedicated_tasks: None,
+            dedicated_runtime_gate: None,
             rng: seed.stream("disk latency", 0),
             shape: self.shape.clone(),
             node_faults: Arc::clone(&self.node_faults),
@@ -160,9 +160,9 @@ impl Site {
         let network = self.network.clone();
         let pause_gate = hardware.pause_gate.clone();
         let socket_count = AtomicU64::new(0);
-        move |bind| {
+        move |bind_address| {
             let seed = seed.child("client", socket_count.fetch_add(1, Ordering::Relaxed));
-            network.environment(Host(host), bind.port(), seed, pause_gate.clone())
+            network.environment(Host(host), bind_address.port(), seed, pause_gate.clone())
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::cluster::world::hosts::clock::wall_at;
 impl<A: Application> World<A> {
     /// Restores an online backup, and passes the result to the checkers.
     pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
-        self.marks.hit(Mark::BackedUpOnline);
+        self.coverage.hit(Mark::BackedUpOnline);
         match self.restore_elsewhere(file, report) {
             Ok(restored) => self.checkers.check_backup(&restored),
             Err(error) => self

@@ -28,7 +28,7 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 
 impl<A: Application> World<A> {
     /// Draws the present state of a node into the report.
-    pub(super) fn draw_node_state(&mut self, node: u64) {
+    pub(super) fn record_timeline_state(&mut self, node: u64) {
         if let Some(running_node) = self.hosts[index_of(node)].node() {
             self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(running_node)));
         }
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
             }
         });
         if self.app.releases() > 1 && executed_commands.iter().any(|executed| executed.version > 1) {
-            reachable!(self.marks, VersionRaised);
+            reachable!(self.coverage, VersionRaised);
         }
         self.checkers.on_sessions_ended(id, &process.take_ended_sessions());
         self.checkers.on_drained(id, output_count, process.standing(), process.indexes());
@@ -112,14 +112,14 @@ impl<A: Application> World<A> {
             running_node.assert_invariants();
         }
         if running_node.commands_waiting() > 0 {
-            reachable!(self.marks, CommandsWaited);
+            reachable!(self.coverage, CommandsWaited);
         }
         self.checkers.check_gossip(id, running_node.gossip());
         if checks_all_partitions {
             self.checkers.check_replicas(id, running_node.replicas(), running_node.metadata());
             let is_metadata_new = self.checkers.check_metadata(id, running_node.metadata());
             if is_metadata_new {
-                self.marks.observe_metadata(running_node.metadata());
+                self.coverage.observe_metadata(running_node.metadata());
             }
         } else {
             self.checkers.record_deletions(id, running_node.replicas());

@@ -15,7 +15,7 @@ enum Claim {
     /// The batch with this producer sequence is committed.
     Committed(Stamp),
     /// These are the records from an offset on. `request_epoch` is the epoch in which the node led when the request arrived.
-    From { consume: Consume, request_epoch: Option<LeaderEpoch> },
+    Records { consume: Consume, request_epoch: Option<LeaderEpoch> },
     /// The partition ends at this offset.
     End { request_epoch: Option<LeaderEpoch> },
     /// The records before an offset are deleted.
@@ -85,7 +85,7 @@ impl Claim {
         }
         match question.plain() {
             PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
-            PartitionRequest::Consume(consume) => Some(Claim::From { consume, request_epoch }),
+            PartitionRequest::Consume(consume) => Some(Claim::Records { consume, request_epoch }),
             PartitionRequest::Offsets => Some(Claim::End { request_epoch }),
             PartitionRequest::Produce(_) => None,
         }
@@ -97,10 +97,10 @@ impl Claim {
             (Claim::Committed(stamp), Answer::Produced { first }) => {
                 Some(ClientResponse::Acknowledged { partition, first: first?, stamp })
             }
-            (Claim::From { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+            (Claim::Records { consume, .. }, Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
-            (Claim::From { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
+            (Claim::Records { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
                 let shows_end = consume.from >= end && !consume.from_anybody;
                 shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }

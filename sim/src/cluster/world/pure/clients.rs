@@ -9,7 +9,7 @@ use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
 
 use super::client_state::{Client, NEVER, Worker};
-use super::event::{Attempt, Event, FIRST_CLIENT};
+use super::event::{Attempt, Event, FIRST_PROGRAM_CLIENT};
 use super::requests::IDLE_TIMEOUT;
 use super::{World, client_key, index_of};
 use crate::cluster::app::Application;
@@ -27,8 +27,8 @@ impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, number: u64) {
         let node_count = self.scenario.shape.nodes;
         // Each client begins with another node.
-        let node_order = (0..node_count).map(|step| (number + step) % node_count + 1);
-        let mut nodes = Nodes::new(node_order.map(|node| Names::default().own(node).name()).collect());
+        let host_order = (0..node_count).map(|step| (number + step) % node_count + 1);
+        let mut nodes = Nodes::new(host_order.map(|node| Names::default().own(node).name()).collect());
         // Every third client runs in the process of a node.
         let local_node = number.is_multiple_of(3).then_some(number % node_count + 1);
         if let Some(local_node) = local_node {
@@ -93,13 +93,14 @@ impl<A: Application> World<A> {
         {
             return self.queue.push(receiver.paused_until, Event::ClientOutcome { attempt, outcome });
         }
-        self.trace
-            .draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.request_id(), &outcome));
-        if client >= FIRST_CLIENT {
+        self.trace.draw(|picture| {
+            picture.client_hears(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
+        });
+        if client >= FIRST_PROGRAM_CLIENT {
             return self.on_program_outcome(attempt, outcome);
         }
         if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
-            reachable!(self.marks, Retried);
+            reachable!(self.coverage, Retried);
         }
         self.clients[index_of(client)].attempts.on_response(now, (id, number), &outcome);
         self.clients[index_of(client)]
@@ -116,7 +117,7 @@ impl<A: Application> World<A> {
                 ClientOutput::Send { id, attempt: attempt_number, to, request } => {
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     if attempt_number > 1 && is_in_session {
-                        reachable!(self.marks, SentAgain);
+                        reachable!(self.coverage, SentAgain);
                     }
                     let now = self.instant();
                     let node = Address::of(&to).node;
@@ -136,7 +137,7 @@ impl<A: Application> World<A> {
                     if let Some((attempt, request)) = client.last_command.take()
                         && result.is_ok()
                     {
-                        self.duplicate_later(attempt, request);
+                        self.maybe_duplicate_later(attempt, request);
                     }
                     self.on_call_done(client_index, id, result);
                     wakes_at = self.step_worker(client_index);
@@ -153,7 +154,7 @@ impl<A: Application> World<A> {
     }
 
     /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
-    fn duplicate_later(&mut self, attempt: Attempt, request: Request) {
+    fn maybe_duplicate_later(&mut self, attempt: Attempt, request: Request) {
         let shape = &self.scenario.shape;
         let stream = self.choices.stream(Draw::Pause, client_key(attempt.client));
         if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
@@ -171,12 +172,12 @@ impl<A: Application> World<A> {
         let now = self.now;
         let shape = &self.scenario.shape;
         let has_faults = now < shape.faults_until * MILLISECOND && shape.trial != Some(Trial::Graceful);
-        let is_over = now >= shape.work_until * MILLISECOND;
+        let is_work_over = now >= shape.work_until * MILLISECOND;
         let client = &mut self.clients[client_index];
         if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
             let pause_millis = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
             client.paused_until = now + pause_millis * MILLISECOND;
         }
-        self.run_worker(client_index, has_faults, is_over)
+        self.run_worker(client_index, has_faults, is_work_over)
     }
 }

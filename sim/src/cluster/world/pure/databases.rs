@@ -37,7 +37,7 @@ impl<A: Application> World<A> {
         }
         let image = match substitute {
             Substitute::Empty => DatabaseImage::default(),
-            Substitute::Stale => self.host(node).old_database.clone(),
+            Substitute::Stale => self.host(node).old_database_image.clone(),
             Substitute::Foreign => self.foreign_database(window),
         };
         self.end_process(node, Cut::Killed);
@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
     }
 
     /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
-    pub(super) fn check_as_survivor(&mut self, node: u64, release: u16, durable: &Durable) {
+    pub(super) fn check_could_continue_alone(&mut self, node: u64, release: u16, durable: &Durable) {
         let database = &self.hosts[super::index_of(node)].disk.database;
         if !database.must_have_state || durable.snapshot.is_none() {
             return;

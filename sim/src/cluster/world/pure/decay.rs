@@ -66,8 +66,8 @@ impl<A: Application> World<A> {
         if self.host(node).process.is_none() {
             return;
         }
-        let is_damaged = self.damage_batch(node, damage);
-        if !is_damaged {
+        let has_damaged_batch = self.damage_batch(node, damage);
+        if !has_damaged_batch {
             return;
         }
         self.effects.count(fault_id, FaultKind::Decay);
@@ -120,8 +120,10 @@ impl<A: Application> World<A> {
         self.host(node).disk.run_deferred_write();
         let Some(disk) = self.host(node).disk.stored_disk() else { return false };
         let Some(decay) = disk.plan_decay(&owner, *batch, damage.hits_header()) else { return false };
-        let has_copies =
-            |batch| intact_by_host.iter().filter(|intact| intact.contains(batch)).count() >= copies_min;
+        let has_copies = |batch| {
+            intact_by_host.iter().filter(|intact_batches| intact_batches.contains(batch)).count()
+                >= copies_min
+        };
         let may_decay = decay.lost_batches.iter().all(has_copies);
         if may_decay {
             disk.decay(decay);
@@ -148,16 +150,16 @@ impl<A: Application> World<A> {
     /// Records the result of a scrub or repair task, and restores the batches that no host could repair.
     pub(super) fn end_upkeep(&mut self, node: u64, task: &Upkeep, result: &UpkeepResult) {
         if matches!(result, UpkeepResult::Scrubbed(scrub) if !scrub.damaged.is_empty()) {
-            reachable!(self.marks, ScrubFoundDamage);
+            reachable!(self.coverage, ScrubFoundDamage);
         }
         if self.host(node).disk.has_replaced_segment() {
-            reachable!(self.marks, SegmentReplaced);
+            reachable!(self.coverage, SegmentReplaced);
         }
         let owner = owner(self.node_id_of(node));
         self.host(node).disk.end_upkeep(&owner, task, result);
         for task in self.repairs_of_lost_batches(node) {
             let disk = &mut self.host(node).disk;
-            let restore_result = disk.restore_batches(&task);
+            let restore_result = disk.undo_decay(&task);
             disk.end_upkeep(&owner, &task, &restore_result);
         }
     }
@@ -170,21 +172,25 @@ impl<A: Application> World<A> {
         if !inventory.has_decayed() {
             return Vec::new();
         }
-        let intact: BTreeSet<_> = self
+        let intact_batches: BTreeSet<_> = self
             .hosts
             .iter()
             .filter_map(|host| host.disk.inventory())
             .flat_map(Inventory::intact_batches)
             .collect();
-        let restore = |(partition, first): (PartitionId, Offset)| {
+        let repair_task = |(partition, first): (PartitionId, Offset)| {
             let original = inventory.original_batches.get(&(partition, first))?;
             Some(Upkeep::Repair { partition, batches: vec![original.clone()] })
         };
-        inventory.lost_batches().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
+        inventory
+            .lost_batches()
+            .filter(|batch| !intact_batches.contains(batch))
+            .filter_map(repair_task)
+            .collect()
     }
 
     /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
-    pub(super) fn unrepaired(&self, present_nodes: &BTreeSet<u64>) -> Option<String> {
+    pub(super) fn describe_unrepaired_store(&self, present_nodes: &BTreeSet<u64>) -> Option<String> {
         let node_ids = (1..).map(|host_number| self.roster.id(host_number));
         let hosts = node_ids.zip(&self.hosts).filter(|(id, _)| present_nodes.contains(id));
         if let Some((node, _)) = hosts.clone().find(|(_, host)| host.disk.has_damaged_snapshot()) {
@@ -197,9 +203,9 @@ impl<A: Application> World<A> {
             .iter()
             .filter(|(id, inventory)| inventory.has_decayed() && !self.checkers.is_damaged(*id));
         let is_repairable = |inventory: &Inventory| {
-            let intact: BTreeSet<_> =
+            let intact_batches: BTreeSet<_> =
                 inventories.iter().flat_map(|(_, other)| other.intact_batches()).collect();
-            inventory.lost_batches().all(|batch| intact.contains(&batch))
+            inventory.lost_batches().all(|batch| intact_batches.contains(&batch))
         };
         let (node, inventory) = damaged_stores.find(|(_, inventory)| is_repairable(inventory))?;
         Some(format!(

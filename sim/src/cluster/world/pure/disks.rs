@@ -33,9 +33,9 @@ impl<A: Application> World<A> {
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
         let process_number = self.host(node).last_process_number;
         match output {
-            Some(Output::Write(batch)) => self.write(node, &batch, Some(task)),
+            Some(Output::Write(batch)) => self.begin_write(node, &batch, Some(task)),
             Some(Output::SaveSnapshot(snapshot)) => {
-                self.save(node, &snapshot, |world| world.run_task(node, task))
+                self.begin_snapshot_save(node, &snapshot, |world| world.run_task(node, task))
             }
             // A read runs later in one of four cases, so that other tasks overtake it.
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
@@ -45,7 +45,7 @@ impl<A: Application> World<A> {
             }
             Some(_) => {
                 let result = self.run_task(node, task);
-                self.finish_later(node, result);
+                self.deliver_after_disk_delay(node, result);
             }
             // A task without an output is a scrub, a repair or other maintenance.
             None => {
@@ -77,11 +77,11 @@ impl<A: Application> World<A> {
     /// Runs a job, unless it has the state machine, and delivers its result later.
     pub(super) fn start_job(&mut self, node: u64, job: NodeJob, output: Option<Output>) {
         if let Some(Output::SaveSnapshot(snapshot)) = output {
-            self.save(node, &snapshot, |_| job.run());
+            self.begin_snapshot_save(node, &snapshot, |_| job.run());
         } else if job.uses_state_machine() {
             self.schedule_execution(node, job);
         } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
-            self.finish_later(node, job.run());
+            self.deliver_after_disk_delay(node, job.run());
         } else {
             self.deliver_job_result_later(node, job.run());
         }
@@ -91,17 +91,17 @@ impl<A: Application> World<A> {
     pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
         let faults_before = self.record_write_faults(node);
         if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
-            reachable!(self.marks, OnlyDeletions);
+            reachable!(self.coverage, OnlyDeletions);
         }
         let result = self.host(node).disk.run(task);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
-            self.explain_failure(node, faults_before, reason);
+            self.attribute_write_failure(node, faults_before, reason);
         }
         result
     }
 
     /// Begins a write. A node of an earlier release has no task for it.
-    pub(super) fn write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
+    pub(super) fn begin_write(&mut self, node: u64, batch: &WriteBatch, task: Option<StoreTask>) {
         let shape = &self.scenario.shape;
         let stream = self.choices.stream(Draw::Disk, node);
         let (micros_min, micros_max) = shape.write_micros;
@@ -121,7 +121,7 @@ impl<A: Application> World<A> {
         let id = batch.id;
         let process_number = host.last_process_number;
         // A power loss that waits for this write is to hit in the middle of it.
-        let is_deferred = is_deferred && host.pending_crash.is_none();
+        let is_deferred = is_deferred && host.pending_crash_fault.is_none();
         let faults_before = host.disk.disk_faults();
         host.faults_at_write = faults_before;
         host.write_started_at = host.clock.local(self.now);
@@ -131,7 +131,7 @@ impl<A: Application> World<A> {
             // This write may begin one more segment.
             let segments_used = (segment + 1).saturating_sub(host.last_compaction_segment);
             host.last_compaction_segment = segment;
-            host.segments_per_snapshot = host.segments_per_snapshot.max(segments_used);
+            host.segments_per_snapshot_max = host.segments_per_snapshot_max.max(segments_used);
         }
         if let Some(task) = task {
             host.disk.submit(task, is_deferred);
@@ -141,7 +141,7 @@ impl<A: Application> World<A> {
         self.detect_misdirection(node, faults_before);
         self.queue.push(completes_at, Event::WriteDone { node, process_number, id });
         // A power loss waits for any write, and a restart for one that renames files.
-        if let Some(fault_index) = self.hosts[host_index].pending_crash
+        if let Some(fault_index) = self.hosts[host_index].pending_crash_fault
             && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
                 || self.hosts[host_index].disk.is_renaming())
         {
@@ -158,7 +158,12 @@ impl<A: Application> World<A> {
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
-    fn save(&mut self, node: u64, snapshot: &Snapshot, run: impl FnOnce(&mut Self) -> NodeInput) {
+    fn begin_snapshot_save(
+        &mut self,
+        node: u64,
+        snapshot: &Snapshot,
+        run_save: impl FnOnce(&mut Self) -> NodeInput,
+    ) {
         // A node cannot detect that it runs the wrong program until its log has the rules of the right one.
         let lacks_rules =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
@@ -168,14 +173,14 @@ impl<A: Application> World<A> {
         self.checkers.on_snapshot_save(&self.app, self.roster.id(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
         let faults_before = self.record_write_faults(node);
-        let result = run(self);
+        let result = run_save(self);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::SnapshotFailed { reason }) = result.observed() {
-            self.explain_failure(node, faults_before, reason);
+            self.attribute_write_failure(node, faults_before, reason);
         } else if result.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.begin_save(snapshot);
         }
-        self.finish_later(node, result);
+        self.deliver_after_disk_delay(node, result);
     }
 
     /// Returns the faults that a disk has had since its write in progress was submitted, and records them for that write.
@@ -191,7 +196,7 @@ impl<A: Application> World<A> {
     }
 
     /// Delivers an input after the duration of a disk operation.
-    pub(super) fn finish_later(&mut self, node: u64, input: impl Into<Arrival>) {
+    pub(super) fn deliver_after_disk_delay(&mut self, node: u64, input: impl Into<Arrival>) {
         let input = input.into();
         let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
         let at = self.now + self.random_disk_delay(node, is_snapshot);
@@ -257,13 +262,13 @@ impl<A: Application> World<A> {
         let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
-            self.explain_failure(node, faults_before, reason);
+            self.attribute_write_failure(node, faults_before, reason);
         }
         self.deliver(node, result);
     }
 
     /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.
-    pub(super) fn measure_logs(&mut self) {
+    pub(super) fn check_log_sizes(&mut self) {
         let shape = &self.scenario.shape;
         let snapshot_bytes = self.scenario.shape.snapshot_bytes;
         if shape.store != Store::Segments || snapshot_bytes == 0 {
@@ -291,7 +296,7 @@ impl<A: Application> World<A> {
                 state: durable.snapshot.map_or(0, |snapshot| to_u64(snapshot.state.len())),
                 snapshot_bytes,
                 segment: SEGMENT_BYTES,
-                segments_per_snapshot: host.segments_per_snapshot,
+                segments_per_snapshot: host.segments_per_snapshot_max,
             };
             self.checkers.check_log_size(id, usage);
         }
@@ -299,7 +304,7 @@ impl<A: Application> World<A> {
 
     /// Counts the fault that made a write fail. A failed write on a disk without faults is a violation. Further
     /// failures in the same process follow from the first one and are ignored.
-    fn explain_failure(&mut self, node: u64, faults_before: DiskFaults, reason: &str) {
+    fn attribute_write_failure(&mut self, node: u64, faults_before: DiskFaults, reason: &str) {
         if self.host(node).has_write_failed {
             return;
         }

@@ -11,7 +11,7 @@ use super::interface::Arrival;
 use crate::cluster::world::names::Address;
 
 /// Number of the first client of a program. The clients of the application have lower numbers.
-pub(super) const FIRST_CLIENT: u64 = 2000;
+pub(super) const FIRST_PROGRAM_CLIENT: u64 = 2000;
 
 /// Number of the host of all clients, in the path of a link.
 pub(super) const CLIENT_HOST: u64 = 0;
@@ -168,12 +168,12 @@ impl Attempt {
     }
 
     /// Returns the lane of its client in the HTML timeline. All programs share one.
-    pub(super) fn lane(self) -> u64 {
-        self.client.min(FIRST_CLIENT)
+    pub(super) fn timeline_lane(self) -> u64 {
+        self.client.min(FIRST_PROGRAM_CLIENT)
     }
 
     /// Returns a number that identifies the attempt among those of its client.
-    pub(super) fn request_id(self) -> u64 {
+    pub(super) fn timeline_id(self) -> u64 {
         self.request_number << 16 | self.number
     }
 }

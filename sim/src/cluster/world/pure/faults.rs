@@ -49,12 +49,12 @@ impl<A: Application> World<A> {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.host(*node).pending_crash = Some(fault_index);
+                self.host(*node).pending_crash_fault = Some(fault_index);
                 self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
             }
             // Half of the restarts happen while the disk renames files, if it does so soon.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
-                self.host(*node).pending_crash = Some(fault_index);
+                self.host(*node).pending_crash_fault = Some(fault_index);
                 self.queue.push(now + WRITE_WAIT_MAX, Event::PowerCut { fault_index });
             }
             Fault::Restart { node } => self.take_down(*node, window),
@@ -99,11 +99,11 @@ impl<A: Application> World<A> {
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 let is_on = true;
-                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, is_on, seed));
+                self.host(*node).disk.change_faults(|faults| window.fault.switch(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
-                let shift = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
-                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = Some(shift));
+                let shift_blocks = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
+                self.host(*node).disk.change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
             Fault::Strike { .. } => self.armed_faults.push(ArmedFault { fault_index, steps_passed: 0 }),
@@ -113,7 +113,7 @@ impl<A: Application> World<A> {
     }
 
     fn wipe_disk(&mut self, node: u64, window: &Window) {
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         self.end_process(node, Cut::Killed);
         let had_data = self.host(node).disk.wipe();
         if had_data {
@@ -140,15 +140,15 @@ impl<A: Application> World<A> {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => {
                 let host = self.host(*node);
-                host.pending_crash = None;
-                host.is_off = false;
+                host.pending_crash_fault = None;
+                host.is_kept_off = false;
                 self.start(*node);
             }
             Fault::WrongProgram { node } if self.host(*node).is_impostor => {
                 self.end_process(*node, Cut::Killed);
                 let host = self.host(*node);
                 host.is_impostor = false;
-                host.is_off = false;
+                host.is_kept_off = false;
                 self.start(*node);
             }
             Fault::Divergence { node } => {
@@ -178,10 +178,10 @@ impl<A: Application> World<A> {
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 let is_on = false;
-                self.host(*node).disk.change_faults(|disk| window.fault.switch(disk, is_on, seed));
+                self.host(*node).disk.change_faults(|faults| window.fault.switch(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
-                self.host(*node).disk.change_faults(|disk| disk.misdirects_by = None);
+                self.host(*node).disk.change_faults(|faults| faults.misdirects_by = None);
                 if self.effects.had(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.end_process(*node, Cut::Killed);
@@ -224,15 +224,15 @@ impl<A: Application> World<A> {
         if self.host(node).process.is_some() {
             self.effects.count(window.id, window.fault.kind());
         }
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         self.end_process(node, Cut::Killed);
     }
 
     /// Cuts the power of a node, unless that has happened already or the fault is over.
-    pub(super) fn cut_power(&mut self, fault_index: usize) {
+    pub(super) fn on_power_cut(&mut self, fault_index: usize) {
         let window = self.scenario.faults[fault_index].clone();
         let Some(node) = window.fault.target() else { return };
-        if self.host(node).pending_crash != Some(fault_index) {
+        if self.host(node).pending_crash_fault != Some(fault_index) {
             return;
         }
         if window.fault.kind() == FaultKind::Restart {
@@ -240,7 +240,7 @@ impl<A: Application> World<A> {
             return self.take_down(node, &window);
         }
         let cut = window.fault.power_cut();
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         if let InterruptedWrite::Lost { is_typical: true } = self.end_process(node, cut) {
             self.effects.count(window.id, window.fault.kind());
         }
@@ -249,9 +249,9 @@ impl<A: Application> World<A> {
     /// In half of the cases, schedules a power loss soon after a process has started on data that may be unsynced.
     pub(super) fn maybe_schedule_outage(&mut self, node: u64) {
         let may_have_unsynced_data = core::mem::take(&mut self.host(node).may_have_unsynced_data);
-        let is_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
+        let are_faults_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
-        if may_have_unsynced_data && !is_over && stream.chance(1, 2) {
+        if may_have_unsynced_data && !are_faults_over && stream.chance(1, 2) {
             // Between 256 µs and 131 ms, with each order of magnitude equally likely.
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
@@ -271,16 +271,16 @@ impl<A: Application> World<A> {
         if let Some(node) = self.scenario.faults[fault_index].fault.target() {
             let host = self.host(node);
             let image = host.disk.image();
-            host.disk_images.insert(fault_index, image);
+            host.old_disk_images.insert(fault_index, image);
         }
     }
 
     /// Replaces the disk of a node by an older copy of it. No consensus protocol survives that in general.
     fn roll_back_disk(&mut self, fault_index: usize, node: u64, window: &Window) {
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         self.end_process(node, Cut::Killed);
         let host = self.host(node);
-        let Some(image) = host.disk_images.remove(&fault_index) else { return };
+        let Some(image) = host.old_disk_images.remove(&fault_index) else { return };
         let has_changed = host.disk.replace(image);
         if has_changed {
             self.effects.count(window.id, FaultKind::OldDisk);
@@ -289,7 +289,7 @@ impl<A: Application> World<A> {
     }
 
     fn inject_bit_rot(&mut self, node: u64, window: &Window) {
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         self.end_process(node, Cut::Killed);
         let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         let flip_count = self.host(node).disk.rot(&mut rng);

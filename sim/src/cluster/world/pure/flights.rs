@@ -15,7 +15,7 @@ impl<A: Application> World<A> {
         self.round_trip_nodes();
         let flights = Flights::of(self.seed);
         for tape in self.take_tapes(|| flights.ring()) {
-            flights.check(tape, &mut self.checkers, &mut self.marks);
+            flights.check(tape, &mut self.checkers, &mut self.coverage);
         }
         let delay = self.random_delay(DELAY_KEY, 100, 1000);
         self.queue.push(self.now + delay, Event::ReplayFlights);

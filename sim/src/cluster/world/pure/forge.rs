@@ -52,7 +52,7 @@ struct DropCounts {
 
 /// Which Raft messages a node passes to its guard. It drops the others without counting them.
 #[derive(Clone, Copy)]
-enum Intake {
+enum MessageFilter {
     /// The guard checks every message.
     Open,
     /// The node may be restoring a snapshot, and its log must not grow meanwhile.
@@ -61,12 +61,12 @@ enum Intake {
     Halted,
 }
 
-impl Intake {
+impl MessageFilter {
     fn may_drop(self, body: &Body) -> bool {
         match self {
-            Intake::Open => false,
-            Intake::Restoring => matches!(body, Body::Append { .. }),
-            Intake::Halted => true,
+            MessageFilter::Open => false,
+            MessageFilter::Restoring => matches!(body, Body::Append { .. }),
+            MessageFilter::Halted => true,
         }
     }
 }
@@ -81,23 +81,23 @@ impl<A: Application> World<A> {
         }
         let mut rng = self.choices.stream(Draw::Fault, fault_key(window.id)).clone();
         let victim = rng.between(1, self.scenario.shape.nodes + 1);
-        let delay = rng.between(2, 20);
+        let delay_millis = rng.between(2, 20);
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
         } else if victim != forger && self.host(victim).deferred_events.is_none() {
             let drops_before = self.drop_counts(victim);
-            let intake = self.intake(victim);
+            let message_filter = self.message_filter(victim);
             let raft_before = self.raft_state(victim);
-            let sent = self.send_forged_message(forger, victim, &mut rng);
+            let forged_message = self.send_forged_message(forger, victim, &mut rng);
             let drops_after = self.drop_counts(victim);
             if drops_after.refused > drops_before.refused {
                 self.effects.count(window.id, FaultKind::Forgery);
-                reachable!(self.marks, ForgeryRefused);
+                reachable!(self.coverage, ForgeryRefused);
                 self.checkers.count_check(Rule::Lies);
-            } else if let Some(forged) = sent {
+            } else if let Some(forged) = forged_message {
                 let is_dropped_silently =
-                    intake.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
+                    message_filter.may_drop(&forged.body) && self.raft_state(victim) == raft_before;
                 if drops_after != drops_before || is_dropped_silently {
                     self.checkers.exempt(Exemption::ForgeryDropped);
                 } else {
@@ -109,23 +109,24 @@ impl<A: Application> World<A> {
             }
         }
         *self.choices.stream(Draw::Fault, fault_key(window.id)) = rng;
-        self.queue.push(self.now + delay * MILLISECOND, Event::Forge { fault_index });
+        self.queue.push(self.now + delay_millis * MILLISECOND, Event::Forge { fault_index });
     }
 
-    fn intake(&mut self, node: u64) -> Intake {
+    fn message_filter(&mut self, node: u64) -> MessageFilter {
         let Some(running_node) = self.host(node).node() else {
-            return Intake::Open;
+            return MessageFilter::Open;
         };
-        let is_ahead_of_log =
-            running_node.indexes().is_some_and(|log| running_node.machine_status().applied > log.commit);
+        let is_ahead_of_log = running_node
+            .indexes()
+            .is_some_and(|indexes| running_node.machine_status().applied > indexes.commit);
         let has_task_without_entries = running_node.pending_task() == Some(false);
         if running_node.status().halted.is_some() {
-            Intake::Halted
+            MessageFilter::Halted
         } else if has_task_without_entries || is_ahead_of_log {
             // The node does not distinguish a restore from the other tasks that apply no entries.
-            Intake::Restoring
+            MessageFilter::Restoring
         } else {
-            Intake::Open
+            MessageFilter::Open
         }
     }
 
@@ -189,17 +190,20 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         }
         6 => message_in(
             next_term,
-            append(at(victim.indexes.last, term), entries_with_falling_terms(victim.indexes.last, next_term)),
+            append(
+                position(victim.indexes.last, term),
+                entries_with_falling_terms(victim.indexes.last, next_term),
+            ),
         ),
         // An index that is about to overflow.
         7 => message_in(
             next_term,
-            append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, next_term)]),
+            append(position(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, next_term)]),
         ),
         // A previous entry of term 0.
         8 => {
             let index_beyond_log = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
-            message_in(next_term, append(at(index_beyond_log, Term::new(0)), vec![]))
+            message_in(next_term, append(position(index_beyond_log, Term::new(0)), vec![]))
         }
         9 => message_in(next_term, append_over_committed_entry(victim, next_term)),
         // A commit index beyond the end of the log.
@@ -211,7 +215,7 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         }
         // A rejection of such entries.
         12 if is_leader => {
-            let hint = at(LogIndex::new(victim.indexes.last.value() + 9), term);
+            let hint = position(LogIndex::new(victim.indexes.last.value() + 9), term);
             let index = LogIndex::new(victim.indexes.last.value() + 9);
             message_in(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
         }
@@ -231,7 +235,7 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
         }
         // A candidate whose last entry has term 0.
         _ => {
-            let last = at(victim.indexes.last, Term::new(0));
+            let last = position(victim.indexes.last, Term::new(0));
             let ballot = Ballot { last, commit: Position::default(), transfer: false };
             message_in(next_term, Body::Vote(ballot))
         }
@@ -239,12 +243,12 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
     (forger, message)
 }
 
-fn at(index: LogIndex, term: Term) -> Position {
+fn position(index: LogIndex, term: Term) -> Position {
     Position { index, term }
 }
 
 fn entry(index: u64, term: Term) -> Entry {
-    Entry::of_command(at(LogIndex::new(index), term), "a lie")
+    Entry::of_command(position(LogIndex::new(index), term), "a lie")
 }
 
 fn heartbeat(commit: u64) -> Body {
@@ -265,7 +269,7 @@ fn entries_with_falling_terms(last: LogIndex, term: Term) -> Vec<Entry> {
 fn append_over_committed_entry(victim: &Victim, term: Term) -> Body {
     let commit = victim.indexes.commit.value();
     if commit <= BIRTH.index.value() {
-        return append(at(LogIndex::new(9), Term::new(0)), vec![]);
+        return append(position(LogIndex::new(9), Term::new(0)), vec![]);
     }
-    append(at(LogIndex::new(commit - 1), BIRTH.term), vec![entry(commit, term)])
+    append(position(LogIndex::new(commit - 1), BIRTH.term), vec![entry(commit, term)])
 }

@@ -22,14 +22,14 @@ use crate::kit::trace::Record;
 use crate::reachable;
 
 /// Interval at which a node reads its wall clock, in nanoseconds.
-const WALL_INTERVAL: u64 = 10_000 * MILLISECOND;
+const WALL_CLOCK_INTERVAL: u64 = 10_000 * MILLISECOND;
 /// Timeout of a request, in nanoseconds.
 const REQUEST_TIMEOUT: u64 = 5000 * MILLISECOND;
 /// Time that a name lookup or a refused connection takes, in microseconds.
 const LOCAL_DELAY_MICROS: u64 = 1000;
 
 impl<A: Application> World<A> {
-    /// Passes the wall clock to a node, now and every [`WALL_INTERVAL`].
+    /// Passes the wall clock to a node, now and every [`WALL_CLOCK_INTERVAL`].
     pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
@@ -37,7 +37,7 @@ impl<A: Application> World<A> {
         if !needs_wall_clock || !self.host(node).runs(process_number) {
             return;
         }
-        self.queue.push(now + WALL_INTERVAL, Event::WallClockTick { node, process_number });
+        self.queue.push(now + WALL_CLOCK_INTERVAL, Event::WallClockTick { node, process_number });
         let input = self.read_wall_clock(node);
         self.feed(node, input);
     }
@@ -69,7 +69,7 @@ impl<A: Application> World<A> {
             swim::Output::Answer { call, answer } => {
                 let Some(process) = &mut self.host(node).process else { return };
                 let Some(requester) = process.gossip_requests.remove(&call) else { return };
-                let Some(delay) = self.gossip_stream_delay(node, requester.node) else {
+                let Some(delay_micros) = self.gossip_stream_delay(node, requester.node) else {
                     return;
                 };
                 let input = swim::Input::Answered {
@@ -77,7 +77,7 @@ impl<A: Application> World<A> {
                     from: node_id(self.node_id_of(node)),
                     answer,
                 };
-                self.schedule_gossip_input(delay, requester.node, requester.process_number, input);
+                self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
             }
             swim::Output::Resolve(name) => self.resolve(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
@@ -89,8 +89,8 @@ impl<A: Application> World<A> {
             self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
         let Some(to) = node_of(target.address) else { return };
-        for delay in self.gossip_delays(from, to, bytes.len()) {
-            let at = self.now + delay * MICROSECOND;
+        for delay_micros in self.gossip_delays(from, to, bytes.len()) {
+            let at = self.now + delay_micros * MICROSECOND;
             self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
         }
     }
@@ -104,8 +104,8 @@ impl<A: Application> World<A> {
             swim::Input::Unanswered { call },
         );
         let Some(to) = node_of(target.address) else { return };
-        let Some(delay) = self.gossip_stream_delay(node, to) else { return };
-        let at = self.now + delay * MICROSECOND;
+        let Some(delay_micros) = self.gossip_stream_delay(node, to) else { return };
+        let at = self.now + delay_micros * MICROSECOND;
         self.queue.push(
             at,
             Event::GossipRequest { node: to, requester: Requester { node, process_number, call }, question },
@@ -115,13 +115,13 @@ impl<A: Application> World<A> {
     fn resolve(&mut self, node: u64, name: PeerName) {
         let process_number = self.host(node).last_process_number;
         // Every other host resolves its own name as Debian does.
-        let is_debian = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
+        let resolves_to_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
-            reachable!(self.marks, OwnAddressFound);
+            reachable!(self.coverage, OwnAddressFound);
             vec![address(node)]
         } else {
             let named_host = Address::of(&name).node;
-            vec![if is_debian && named_host == node { LOOPBACK } else { address(named_host) }]
+            vec![if resolves_to_loopback && named_host == node { LOOPBACK } else { address(named_host) }]
         };
         self.schedule_gossip_input(
             LOCAL_DELAY_MICROS,
@@ -131,8 +131,14 @@ impl<A: Application> World<A> {
         );
     }
 
-    fn schedule_gossip_input(&mut self, micros: u64, node: u64, process_number: u64, input: swim::Input) {
-        let at = self.now + micros * MICROSECOND;
+    fn schedule_gossip_input(
+        &mut self,
+        delay_micros: u64,
+        node: u64,
+        process_number: u64,
+        input: swim::Input,
+    ) {
+        let at = self.now + delay_micros * MICROSECOND;
         self.queue.push(at, Event::Input { node, process_number, input: Input::Gossip(input).into() });
     }
 
@@ -154,9 +160,9 @@ impl<A: Application> World<A> {
         match fate {
             // QUIC drops damaged packets.
             Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
-            Fate::Delivered { delay, again: None, damage: None, .. } => vec![delay],
-            Fate::Delivered { delay, again: Some(duplicate_delay), damage: None, .. } => {
-                vec![delay, duplicate_delay]
+            Fate::Delivered { delay: delay_micros, again: None, damage: None, .. } => vec![delay_micros],
+            Fate::Delivered { delay: delay_micros, again: Some(duplicate_delay), damage: None, .. } => {
+                vec![delay_micros, duplicate_delay]
             }
         }
     }

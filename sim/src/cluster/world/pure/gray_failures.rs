@@ -53,8 +53,8 @@ impl<A: Application> World<A> {
             && node == host
             && self.now < (window.begins + STALE_NAME_DURATION) * MILLISECOND
         {
-            let neighbor = self.neighbor(host);
-            return (neighbor != from).then_some(neighbor);
+            let wrong_host = self.stale_name_target(host);
+            return (wrong_host != from).then_some(wrong_host);
         }
         if self.has_gray_failure(host, Ailment::Nat) { None } else { Some(host) }
     }
@@ -67,30 +67,30 @@ impl<A: Application> World<A> {
         if self.has_gray_failure(host, Ailment::Starved) && (has_entries || has_snapshot) {
             return None;
         }
-        let follows_stale_name =
-            self.has_gray_failure(host, Ailment::StaleName) && id == self.node_id_of(self.neighbor(host));
-        Some(if follows_stale_name { self.neighbor(host) } else { host })
+        let follows_stale_name = self.has_gray_failure(host, Ailment::StaleName)
+            && id == self.node_id_of(self.stale_name_target(host));
+        Some(if follows_stale_name { self.stale_name_target(host) } else { host })
     }
 
     /// Returns the host to which the stale name of `host` leads.
-    fn neighbor(&self, host: u64) -> u64 {
+    fn stale_name_target(&self, host: u64) -> u64 {
         host % self.scenario.shape.nodes + 1
     }
 
-    fn nodes(&self) -> impl Iterator<Item = (u64, &Node<Recorded<A::Machine>>)> {
+    fn running_nodes(&self) -> impl Iterator<Item = (u64, &Node<Recorded<A::Machine>>)> {
         (1..=self.scenario.shape.nodes).filter_map(|host| Some((host, self.hosts[index_of(host)].node()?)))
     }
 
     /// Begins a gray failure, if all nodes have recovered from the earlier faults.
     pub(super) fn begin_gray_failure(&mut self, fault_index: usize, host: u64, failure: Ailment) {
-        let ready_count = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
+        let ready_count = self.running_nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
         if u64::try_from(ready_count) != Ok(self.scenario.shape.nodes) {
             return;
         }
         self.gray_failure_index = Some(fault_index);
         self.effects.count(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         let leader =
-            self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(leader, _)| leader);
+            self.running_nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(leader, _)| leader);
         match failure {
             Ailment::SlowDisks => {
                 if let Some(leader) = leader {
@@ -137,13 +137,13 @@ impl<A: Application> World<A> {
 
     /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
     fn is_handing_over(&self) -> bool {
-        self.now < self.transferred_at + 4 * self.scenario.shape.election_max * MILLISECOND
+        self.now < self.last_transfer_request_at + 4 * self.scenario.shape.election_max * MILLISECOND
     }
 
     fn check_diagnosis(&self, host: u64, failure: Ailment) -> Result<(), String> {
         let id = NodeId::new(self.roster.id(host));
         let problems: Vec<_> = self
-            .nodes()
+            .running_nodes()
             .flat_map(|(reporter, node)| {
                 node.health().problems.into_iter().map(move |problem| (reporter, problem))
             })
@@ -152,8 +152,9 @@ impl<A: Application> World<A> {
             |kind| problems.iter().any(|(reporter, problem)| *reporter == host && problem.kind() == kind);
         let is_reported_about_host =
             |kind| problems.iter().any(|(_, problem)| problem.kind() == kind && problem.peer() == id);
-        let affected_node = self.nodes().find(|(reporter, _)| *reporter == host).map(|(_, node)| node);
-        let leader = self.nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
+        let affected_node =
+            self.running_nodes().find(|(reporter, _)| *reporter == host).map(|(_, node)| node);
+        let leader = self.running_nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
         let hung_after_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
@@ -197,10 +198,11 @@ impl<A: Application> World<A> {
         follower: Option<&Node<S>>,
         leader: Option<&Node<S>>,
     ) -> bool {
-        let Some(follower_log) = follower.and_then(Node::indexes) else { return false };
-        let Some(leader_log) = leader.and_then(Node::indexes) else { return false };
-        let deadline = self.elected_at + self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS * MILLISECOND;
-        deadline <= self.now && follower_log.last < leader_log.commit
+        let Some(follower_indexes) = follower.and_then(Node::indexes) else { return false };
+        let Some(leader_indexes) = leader.and_then(Node::indexes) else { return false };
+        let diagnosis_deadline =
+            self.last_election_at + self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS * MILLISECOND;
+        diagnosis_deadline <= self.now && follower_indexes.last < leader_indexes.commit
     }
 
     /// Checks that `from` is connected to the node on `host`, or does not run.

@@ -28,7 +28,7 @@ pub(super) struct Host<M> {
     /// Error of the wall clock in seconds; positive if the clock is ahead.
     pub(super) wall_clock_error_seconds: i64,
     /// Whether a fault of the plan keeps the node from starting.
-    pub(super) is_off: bool,
+    pub(super) is_kept_off: bool,
     /// Whether a fault has installed the program of another application.
     pub(super) is_impostor: bool,
     /// Whether its node has reported that a later generation has stopped it.
@@ -36,7 +36,7 @@ pub(super) struct Host<M> {
     /// Whether its snapshot was damaged after the workload had ended.
     pub(super) has_decayed_after_workload: bool,
     /// Whether the process is receiving a batch of inputs.
-    pub(super) is_batching: bool,
+    pub(super) is_receiving_batch: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
     pub(super) deferred_events: Option<Vec<Event>>,
     /// Whether a fault pauses the process.
@@ -50,7 +50,7 @@ pub(super) struct Host<M> {
     /// Time of the last check of the node.
     pub(super) checked_at: u64,
     /// Index in the plan of the fault that cuts the power at the next write.
-    pub(super) pending_crash: Option<usize>,
+    pub(super) pending_crash_fault: Option<usize>,
     /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
     /// soon after the next start.
     pub(super) may_have_unsynced_data: bool,
@@ -62,13 +62,13 @@ pub(super) struct Host<M> {
     /// Index of the fault that makes the clock drift.
     pub(super) clock_drift_fault: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
-    pub(super) disk_images: SortedMap<usize, Image>,
+    pub(super) old_disk_images: SortedMap<usize, Image>,
     /// The segment in which the log was last compacted.
     pub(super) last_compaction_segment: u64,
     /// Highest number of segments that the log has used between two compactions.
-    pub(super) segments_per_snapshot: u64,
+    pub(super) segments_per_snapshot_max: u64,
     /// An old copy of the database.
-    pub(super) old_database: DatabaseImage,
+    pub(super) old_database_image: DatabaseImage,
     /// Time on its clock at which the last write began.
     pub(super) write_started_at: Instant,
 }
@@ -81,9 +81,9 @@ pub(super) struct SlowSync {
 }
 
 impl<M: StateMachine> Host<M> {
-    pub(super) fn new(store: Store, tidies: bool) -> Host<M> {
+    pub(super) fn new(store: Store, is_compaction_enabled: bool) -> Host<M> {
         let mut disk = NodeDisk::new(store);
-        disk.is_compaction_enabled = tidies;
+        disk.is_compaction_enabled = is_compaction_enabled;
         Host {
             process: None,
             last_process_number: 0,
@@ -92,27 +92,27 @@ impl<M: StateMachine> Host<M> {
             clock: Skew::start(0),
             wall_clock_error_seconds: 0,
             write_started_at: Instant::ORIGIN,
-            is_off: false,
+            is_kept_off: false,
             is_impostor: false,
             is_superseded: false,
             has_decayed_after_workload: false,
-            is_batching: false,
+            is_receiving_batch: false,
             deferred_events: None,
             is_paused: false,
             busy_until: 0,
             partitions_checked_at: 0,
             has_partition_output: false,
             checked_at: 0,
-            pending_crash: None,
+            pending_crash_fault: None,
             may_have_unsynced_data: false,
             faults_at_write: DiskFaults::default(),
             has_write_failed: false,
             slow_sync: None,
             clock_drift_fault: None,
-            disk_images: SortedMap::new(),
+            old_disk_images: SortedMap::new(),
             last_compaction_segment: 0,
-            segments_per_snapshot: 0,
-            old_database: DatabaseImage::default(),
+            segments_per_snapshot_max: 0,
+            old_database_image: DatabaseImage::default(),
         }
     }
 

@@ -34,7 +34,7 @@ impl<A: Application> World<A> {
             }
             HostCommand::Join(id, peers) => {
                 self.roster.join(node, id, peers, &mut self.checkers);
-                reachable!(self.marks, Joined);
+                reachable!(self.coverage, Joined);
             }
         }
     }
@@ -71,7 +71,7 @@ impl<A: Application> World<A> {
             );
         }
         if has_left {
-            reachable!(self.marks, LeftGracefully);
+            reachable!(self.coverage, LeftGracefully);
         }
         self.flush_client_links(node);
         self.close_process(node);

@@ -57,19 +57,19 @@ pub(super) struct DrivenNode<S> {
     /// Whether messages and requests arrive as opaque values, or else as the QUIC transport passes them.
     has_custom_driver: bool,
     /// The last sender that was announced.
-    sender: Option<Sender>,
+    announced_sender: Option<Sender>,
     /// How the node has stopped, once it has: gracefully, or with a halt.
     pub(super) stop_result: Option<Result<(), Halt>>,
 }
 
 impl<S: StateMachine> DrivenNode<S> {
-    pub(super) fn new(machine: NodeMachine<S>, is_custom: bool) -> DrivenNode<S> {
-        DrivenNode { machine, has_custom_driver: is_custom, sender: None, stop_result: None }
+    pub(super) fn new(machine: NodeMachine<S>, has_custom_driver: bool) -> DrivenNode<S> {
+        DrivenNode { machine, has_custom_driver, announced_sender: None, stop_result: None }
     }
 
     pub(super) fn handle(&mut self, now: Instant, arrival: Arrival) {
         let input = match arrival {
-            Arrival::Input(input) if self.has_custom_driver => self.as_custom_driver(input),
+            Arrival::Input(input) if self.has_custom_driver => self.convert_to_opaque(input),
             Arrival::Input(input) => input.into(),
             Arrival::Result(result) => result,
         };
@@ -77,13 +77,13 @@ impl<S: StateMachine> DrivenNode<S> {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no opaque form")]
-    fn as_custom_driver(&mut self, input: Input) -> NodeInput {
-        self.sender = input.announced_sender().or(self.sender);
+    fn convert_to_opaque(&mut self, input: Input) -> NodeInput {
+        self.announced_sender = input.announced_sender().or(self.announced_sender);
         match input {
             Input::Message { from, message } => NodeInput::message(from, message.into()),
             // A custom driver has only the request IDs whose highest bit is clear.
             Input::Request { id, from, request } if i64::try_from(id.value()).is_ok() => {
-                let sender = match self.sender {
+                let sender = match self.announced_sender {
                     Some(announced) if announced.principal.role() == from => announced,
                     Some(_) | None => from.into(),
                 };

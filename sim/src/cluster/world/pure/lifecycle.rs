@@ -44,7 +44,7 @@ impl<A: Application> World<A> {
         let may_start =
             self.now >= self.roster.arrival_time(node) * MILLISECOND && self.roster.is_enabled(node);
         let host = self.host(node);
-        if host.process.is_some() || host.is_off || !may_start {
+        if host.process.is_some() || host.is_kept_off || !may_start {
             return;
         }
         host.last_process_number += 1;
@@ -58,14 +58,14 @@ impl<A: Application> World<A> {
         let Some(durable) = self.open_disk(node) else { return };
         let at_millis = self.now / MILLISECOND;
         let now = self.now;
-        let installed_host = self.original_host(node);
-        let feature_level = self.roster.features(installed_host, at_millis);
-        let release = self.roster.release(installed_host, at_millis);
+        let original_host = self.original_host(node);
+        let feature_level = self.roster.features(original_host, at_millis);
+        let release = self.roster.release(original_host, at_millis);
         self.checkers.record_feature_level(self.roster.id(node), feature_level);
         let gossip_address = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
-        let config = self.roster.config(installed_host, feature_level, self.names, gossip_address);
+        let config = self.roster.config(original_host, feature_level, self.names, gossip_address);
         let seed = self.seed.child("node", process_key(node, process_number));
-        self.check_as_survivor(node, release, &durable);
+        self.check_could_continue_alone(node, release, &durable);
         let machine = match self.new_machine(node, release) {
             Ok(machine) => machine,
             Err(error) => return self.on_database_open_error(node, &error),
@@ -75,18 +75,26 @@ impl<A: Application> World<A> {
         let may_be_foreign = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
-        let knows_rules =
+        let has_rules =
             |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
         let is_impostor = host.is_impostor;
         let may_predate_rules =
-            is_impostor && !durable.snapshot.as_ref().is_some_and(|snapshot| knows_rules(&snapshot.state));
+            is_impostor && !durable.snapshot.as_ref().is_some_and(|snapshot| has_rules(&snapshot.state));
         let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
-        let is_lax = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
+        let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
         let mut options = StartOptions::default();
-        options.founding = self.roster.founding(installed_host);
-        let start =
-            Start { options, config, seed, durable, now: local_now, release, has_custom_driver, is_lax };
+        options.founding = self.roster.founding(original_host);
+        let start = Start {
+            options,
+            config,
+            seed,
+            durable,
+            now: local_now,
+            app_release: release,
+            has_custom_driver,
+            has_minimal_driver,
+        };
         match Process::start(process_number, start, machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
@@ -161,12 +169,12 @@ impl<A: Application> World<A> {
         let had_stopped_checking = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
             self.checkers.on_start_after_quarantine(id);
-            reachable!(self.marks, StoreSetAside);
+            reachable!(self.coverage, StoreSetAside);
         } else {
             self.checkers.on_start(id, &durable);
         }
         if self.checkers.has_stopped_checking() && !had_stopped_checking {
-            reachable!(self.marks, RolledBack);
+            reachable!(self.coverage, RolledBack);
         }
         Some(durable)
     }
@@ -175,7 +183,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_started(&mut self, node: u64, peers: Vec<Address>) {
         let now = self.now;
         let process_number = self.host(node).last_process_number;
-        self.marks.started(node);
+        self.coverage.started(node);
         if process_number > 1 {
             self.restart_count += 1;
         }
@@ -243,7 +251,7 @@ impl<A: Application> World<A> {
 
     /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
     fn keep_impostor_off(&mut self, node: u64) {
-        self.host(node).is_off = true;
+        self.host(node).is_kept_off = true;
         self.count_effect(node, FaultKind::WrongProgram);
     }
 
@@ -260,7 +268,7 @@ impl<A: Application> World<A> {
         match halt {
             Halt::Removed => self.roster.retire(node),
             Halt::Superseded(_) => {
-                reachable!(self.marks, Superseded);
+                reachable!(self.coverage, Superseded);
                 // A disk that has failed may not have recorded it. The node must then stop again.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
@@ -275,10 +283,10 @@ impl<A: Application> World<A> {
 
     /// Ends the process of a node. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> InterruptedWrite {
-        let key = process_key(node, self.host(node).last_process_number);
-        let mut rng = self.choices.stream(Draw::PowerLoss, key).clone();
+        let stream_key = process_key(node, self.host(node).last_process_number);
+        let mut rng = self.choices.stream(Draw::PowerLoss, stream_key).clone();
         let host = self.host(node);
-        host.pending_crash = None;
+        host.pending_crash_fault = None;
         let faults_before = host.disk.disk_faults();
         let interrupted_write = host.disk.cut(cut, &mut rng);
         self.detect_misdirection(node, faults_before);
@@ -295,8 +303,8 @@ impl<A: Application> World<A> {
             self.host(node).disk.replace_files(files);
         }
         match interrupted_write {
-            InterruptedWrite::Kept => reachable!(self.marks, BatchKept),
-            InterruptedWrite::Lost { .. } => reachable!(self.marks, BatchLost),
+            InterruptedWrite::Kept => reachable!(self.coverage, BatchKept),
+            InterruptedWrite::Lost { .. } => reachable!(self.coverage, BatchLost),
             InterruptedWrite::Idle => {}
         }
         interrupted_write
@@ -314,7 +322,7 @@ impl<A: Application> World<A> {
 
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
-        self.marks.hit_many(Mark::ReadByLease, process.reads_by_lease());
+        self.coverage.hit_many(Mark::ReadByLease, process.reads_by_lease());
         self.trace.draw(|picture| picture.ended(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);

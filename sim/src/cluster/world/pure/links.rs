@@ -19,17 +19,17 @@ use crate::cluster::observe::questions::{answers, questions};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// Longest time for which a message waits behind those of other lanes, in nanoseconds.
-const WINDOW: u64 = 8 * MILLISECOND;
+const WINDOW_DURATION: u64 = 8 * MILLISECOND;
 /// Longest time for which the acknowledgment of a single batch waits behind records, in nanoseconds.
 const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 /// Maximum number of messages in the queue of a lane, as in the QUIC transport.
 const MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
-const OVERHEAD: u64 = 30;
+const OVERHEAD_BYTES: u64 = 30;
 /// Factor by which the waiting payload may exceed what has to be sent.
-const COPIES_MAX: u64 = 4;
+const WASTE_FACTOR_MAX: u64 = 4;
 /// Number of repetitions of a batch for a follower that are too many. One may follow a new leader epoch.
-const REPETITIONS_MAX: u64 = 2;
+const BATCH_COPIES_MAX: u64 = 2;
 
 /// What a link carries.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ enum PayloadId {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
 impl LinkMessage {
     pub(super) fn length(&self) -> u64 {
-        OVERHEAD
+        OVERHEAD_BYTES
             + to_u64(match self {
                 LinkMessage::Message(_, message) => codec::encoded_length(message),
                 LinkMessage::Request { request, .. } => codec::encoded_length(request),
@@ -92,7 +92,7 @@ impl LinkMessage {
     }
 
     /// Returns the chunks of its payload, with their lengths.
-    fn chunks(&self) -> Vec<(PayloadId, usize)> {
+    fn payload_chunks(&self) -> Vec<(PayloadId, usize)> {
         let mut chunks = Vec::new();
         match self {
             LinkMessage::Message(
@@ -174,11 +174,11 @@ pub(super) struct Link {
     /// The messages that wait.
     lanes: SortedMap<Lane, VecDeque<Queued>>,
     /// Whether [`Link::fill_window`] will be called.
-    is_scheduled: bool,
+    is_window_scheduled: bool,
     /// Whether snapshots come before records in the present window.
     prefers_snapshot: bool,
     /// Number of copies of each chunk that waits.
-    copies: SortedMap<PayloadId, u64>,
+    copy_counts: SortedMap<PayloadId, u64>,
     /// Bytes of these chunks, with all their copies.
     waiting_bytes: u64,
     /// Bytes of these chunks, with one copy of each.
@@ -204,7 +204,7 @@ impl Link {
     pub(super) fn send(&mut self, now: u64, kbits_per_second: u64, message: LinkMessage) -> SendOutcome {
         let duration = transmission_time(message.length(), kbits_per_second);
         self.busy_until = self.busy_until.max(now);
-        if !self.is_scheduled && self.busy_until + duration <= now + WINDOW {
+        if !self.is_window_scheduled && self.busy_until + duration <= now + WINDOW_DURATION {
             self.busy_until += duration;
             return SendOutcome::Leaves(Departure { at: self.busy_until, message });
         }
@@ -213,24 +213,24 @@ impl Link {
         if queue.len() >= MESSAGES_MAX {
             return SendOutcome::Dropped(message);
         }
-        for (chunk, length) in message.chunks() {
-            let copies = self.copies.entry(chunk).or_default();
-            *copies += 1;
-            if *copies > REPETITIONS_MAX
+        for (chunk, length) in message.payload_chunks() {
+            let copy_count = self.copy_counts.entry(chunk).or_default();
+            *copy_count += 1;
+            if *copy_count > BATCH_COPIES_MAX
                 && let PayloadId::Batch(partition, first) = chunk
             {
                 self.repeated_batch = Some((partition, first));
             }
             self.waiting_bytes += to_u64(length);
-            if *copies == 1 {
+            if *copy_count == 1 {
                 self.distinct_bytes += to_u64(length);
             }
         }
         queue.push_back(Queued { remaining_time: duration, message });
-        if self.is_scheduled {
+        if self.is_window_scheduled {
             return SendOutcome::Waits { window_at: None };
         }
-        self.is_scheduled = true;
+        self.is_window_scheduled = true;
         SendOutcome::Waits { window_at: Some(self.busy_until) }
     }
 
@@ -241,19 +241,19 @@ impl Link {
     fn lane_for(&self, message: &LinkMessage) -> Lane {
         if let LinkMessage::Reply(_, reply) = message
             && answers(reply).iter().any(|(_, answer)| matches!(answer, Some(Answer::Produced { .. })))
-            && let Some(records) = self.lanes.get(&Lane::Records)
-            && records.iter().map(|queued| queued.remaining_time).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
+            && let Some(records_queue) = self.lanes.get(&Lane::Records)
+            && records_queue.iter().map(|queued| queued.remaining_time).sum::<u64>() > ACKNOWLEDGMENT_WAIT_MAX
         {
             return Lane::Log;
         }
         message.lane()
     }
 
-    /// Sends the waiting bytes that fit into the next [`WINDOW`].
+    /// Sends the waiting bytes that fit into the next [`WINDOW_DURATION`].
     pub(super) fn fill_window(&mut self, now: u64) -> FilledWindow {
         let mut departures = Vec::new();
         let mut at = now;
-        let window_end = now + WINDOW;
+        let window_end = now + WINDOW_DURATION;
         self.prefers_snapshot = !self.prefers_snapshot;
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
         // In every other window, the records go last.
@@ -269,18 +269,18 @@ impl Link {
                 break;
             }
         }
-        for (chunk, length) in departures.iter().flat_map(|departure| departure.message.chunks()) {
+        for (chunk, length) in departures.iter().flat_map(|departure| departure.message.payload_chunks()) {
             self.waiting_bytes -= to_u64(length);
-            let copies = self.copies.remove(&chunk).unwrap_or_default();
-            if copies > 1 {
-                self.copies.insert(chunk, copies - 1);
+            let copy_count = self.copy_counts.remove(&chunk).unwrap_or_default();
+            if copy_count > 1 {
+                self.copy_counts.insert(chunk, copy_count - 1);
             } else {
                 self.distinct_bytes = self.distinct_bytes.saturating_sub(to_u64(length));
             }
         }
         self.busy_until = at;
-        self.is_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
-        FilledWindow { departures, next_window_at: self.is_scheduled.then_some(at) }
+        self.is_window_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
+        FilledWindow { departures, next_window_at: self.is_window_scheduled.then_some(at) }
     }
 
     /// Removes the messages of [`Lane::Log`] that can leave by `deadline`, and returns them with their times.
@@ -300,25 +300,25 @@ impl Link {
     /// Removes and returns all messages that wait.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
         let lanes = core::mem::take(&mut self.lanes);
-        *self = Link { is_scheduled: self.is_scheduled, ..Link::default() };
+        *self = Link { is_window_scheduled: self.is_window_scheduled, ..Link::default() };
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
-    pub(super) fn waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
+    pub(super) fn describe_waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
         let reorder_note = if is_reordered { " while messages are out of order" } else { "" };
         let Link { waiting_bytes, distinct_bytes, .. } = self;
         if let Some((partition, first)) = self.repeated_batch {
             return Some(format!(
-                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{reorder_note}"
+                "the batch at {first} of {partition} waits for a follower {BATCH_COPIES_MAX} more times{reorder_note}"
             ));
         }
-        let is_wasteful = *waiting_bytes > distinct_bytes * COPIES_MAX
+        let is_wasteful = *waiting_bytes > distinct_bytes * WASTE_FACTOR_MAX
             && transmission_time(waiting_bytes - distinct_bytes, kbits_per_second) > SECOND;
         if !is_wasteful {
             return None;
         }
-        let (chunk, _) = self.copies.iter().max_by_key(|(_, copies)| **copies)?;
+        let (chunk, _) = self.copy_counts.iter().max_by_key(|(_, copy_count)| **copy_count)?;
         let (payload_kind, reorder_note) = match chunk {
             PayloadId::Entry { .. } => ("log entries", reorder_note),
             PayloadId::SnapshotPart { .. } => ("snapshot parts", ""),
@@ -413,7 +413,7 @@ mod tests {
             for index in indexes {
                 drop(link.send(0, 1000, append(index)));
             }
-            link.waste(1000, false)
+            link.describe_waste(1000, false)
         };
         assert_eq!(waste([1, 2, 3, 4, 5]), None);
         assert!(waste([1; 5]).is_some_and(|payload_kind| payload_kind.contains("log entries")));

@@ -28,7 +28,7 @@ impl<A: Application> World<A> {
             }
             let durable = self.host(node).disk.read_all(&owner(node));
             if has_lineage
-                && self.release.is_none()
+                && self.old_release.is_none()
                 && durable.is_ok_and(|durable| has_lineage_in(&durable, durable.hard_state.commit))
             {
                 self.checkers.ignore_node(node);

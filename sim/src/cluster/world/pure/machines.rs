@@ -47,7 +47,7 @@ impl<A: Application> World<A> {
 
     /// Returns what is wrong with an initial member, if a fault has misconfigured it.
     fn initial_member_mismatch(&self, node: u64) -> Option<Mismatch> {
-        if !self.app.coordinates() || self.release.is_some() {
+        if !self.app.coordinates() || self.old_release.is_some() {
             return None;
         }
         self.active_faults().find_map(|window| {
@@ -66,8 +66,9 @@ impl<A: Application> World<A> {
         } else {
             let mut machine = self.hosts[super::index_of(node)].disk.database.open(&self.app, release)?;
             if mismatch.is_some() {
-                let import = Command::Put { key: "imported".into(), value: "before the start".into() };
-                machine.apply_in(&Context::default(), &import.encode());
+                let import_command =
+                    Command::Put { key: "imported".into(), value: "before the start".into() };
+                machine.apply_in(&Context::default(), &import_command.encode());
             }
             let machine = Recorded::new(machine, true).recording_changes(self.is_on_disk);
             machine.with_default_methods(self.scenario.shape.has_default_methods)
@@ -101,7 +102,7 @@ impl<A: Application> World<A> {
 
     /// Starts an initial member with the right program and state on an empty disk. No cluster may have formed with it.
     pub(super) fn correct_initial_member(&mut self, node: u64, window: &Window) {
-        if !self.app.coordinates() || self.release.is_some() {
+        if !self.app.coordinates() || self.old_release.is_some() {
             return;
         }
         if self.checkers.has_formed() {
@@ -135,16 +136,16 @@ impl<A: Application> World<A> {
     pub(super) fn schedule_execution(&mut self, node: u64, job: NodeJob) {
         let slowdown = self.slowdown_of(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };
-        let backlog = process.queue_job(job);
+        let unapplied_count = process.queue_job(job);
         let stream = self.choices.stream(Draw::Execution, node);
         let mut duration = stream.between(20, 300) * MICROSECOND;
         let mut steps_max = u64::MAX;
         if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
             self.effects.count(fault_id, FaultKind::SlowMachine);
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
-            steps_max = backlog.clamp(1, commands_per_slice);
+            steps_max = unapplied_count.clamp(1, commands_per_slice);
             let query_time = if stream.chance(1, SLOW_ONE_IN) { stream.below(query_time_max) } else { 0 };
-            let extra_time = if backlog > 0 { steps_max * command_time } else { query_time };
+            let extra_time = if unapplied_count > 0 { steps_max * command_time } else { query_time };
             duration += extra_time.min(ends_at - self.now);
         }
         self.queue

@@ -141,7 +141,7 @@ fn link_key(node: u64, peer: u64) -> u64 {
 pub struct World<A: Application> {
     scenario: Scenario,
     /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.
-    release: Option<Release>,
+    old_release: Option<Release>,
     app: A,
     roster: Roster,
     knobs: Knobs,
@@ -168,15 +168,15 @@ pub struct World<A: Application> {
     /// The targeted faults that wait for their steps.
     armed_faults: Vec<ArmedFault>,
     /// Time of the last election.
-    elected_at: u64,
+    last_election_at: u64,
     /// Time at which an operator last requested a leadership transfer.
-    transferred_at: u64,
+    last_transfer_request_at: u64,
     arrivals: Arrivals,
     checkers: Checkers,
     history: History,
     trace: Trace,
     effects: Effects,
-    marks: Coverage,
+    coverage: Coverage,
     /// Forced recoveries that have begun, by the index of the fault in the plan.
     forced_recoveries: BTreeSet<usize>,
     /// Host names that are valid at this time.
@@ -189,12 +189,12 @@ pub struct World<A: Application> {
     election_count: u64,
     restart_count: u64,
     /// Number of commands of the backlog that were proposed.
-    backlog_proposed: u64,
+    proposed_backlog_count: u64,
     is_over: bool,
     /// Whether the application keeps its state on disk.
     is_on_disk: bool,
     /// Whether the linearizability search reached its step limit without a result.
-    undecided: bool,
+    is_linearizability_undecided: bool,
 }
 
 impl<A: Application> World<A> {
@@ -224,8 +224,8 @@ impl<A: Application> World<A> {
             links: SortedMap::new(),
             gray_failure_index: None,
             armed_faults: Vec::new(),
-            elected_at: 0,
-            transferred_at: 0,
+            last_election_at: 0,
+            last_transfer_request_at: 0,
             app,
             seed,
             now: 0,
@@ -239,7 +239,7 @@ impl<A: Application> World<A> {
             history: History::default(),
             trace: Trace::new(options.trace, options.picture).off_if(options.is_untraced),
             effects: Effects::default(),
-            marks: Coverage::default(),
+            coverage: Coverage::default(),
             forced_recoveries: BTreeSet::new(),
             names: Names::default(),
             cloned_host: None,
@@ -247,11 +247,11 @@ impl<A: Application> World<A> {
             event_count: 0,
             election_count: 0,
             restart_count: 0,
-            backlog_proposed: 0,
+            proposed_backlog_count: 0,
             is_on_disk,
             is_over: false,
-            undecided: false,
-            release: options.release,
+            is_linearizability_undecided: false,
+            old_release: options.release,
             scenario,
         };
         world.write_founding_record();
@@ -333,7 +333,7 @@ impl<A: Application> World<A> {
     pub fn report(self) -> Report {
         Report {
             effects: self.effects,
-            marks: self.marks,
+            coverage: self.coverage,
             tally: self.checkers.tally().clone(),
             history: self.history,
             simulated: Duration::from_nanos(self.now),
@@ -342,7 +342,7 @@ impl<A: Application> World<A> {
             restarts: self.restart_count,
             records: self.trace.records(),
             hash: self.trace.hash(),
-            undecided: self.undecided,
+            undecided: self.is_linearizability_undecided,
             forgiven: self.checkers.has_stopped_checking(),
             violation: self.checkers.violation().cloned(),
         }
@@ -351,8 +351,8 @@ impl<A: Application> World<A> {
     fn schedule_initial_events(&mut self) {
         for node in 1..=self.scenario.shape.nodes {
             let delay = self.random_delay(node, 0, 200);
-            let arrival_time = self.scenario.shape.first_start_at(node) * MILLISECOND;
-            self.queue.push(arrival_time + delay, Event::StartProcess { node });
+            let first_start_at = self.scenario.shape.first_start_at(node) * MILLISECOND;
+            self.queue.push(first_start_at + delay, Event::StartProcess { node });
         }
         for client in 1..=self.scenario.shape.clients {
             self.add_client(client);
@@ -361,7 +361,7 @@ impl<A: Application> World<A> {
         if self.scenario.shape.backlog > 0 {
             self.queue.push(BACKLOG_START, Event::ProposeBacklog);
         }
-        if self.scenario.shape.records_flights && self.release.is_none() {
+        if self.scenario.shape.records_flights && self.old_release.is_none() {
             self.queue.push(0, Event::ReplayFlights);
         }
         for (at, node) in self.roster.version_changes() {
@@ -417,7 +417,7 @@ impl<A: Application> World<A> {
             Event::StartProcess { node } => self.start(node),
             Event::ToggleFault { fault_index, begins } => self.toggle_fault(fault_index, begins),
             Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
-            Event::PowerCut { fault_index } => self.cut_power(fault_index),
+            Event::PowerCut { fault_index } => self.on_power_cut(fault_index),
             Event::Outage { node, process_number } => self.on_outage(node, process_number),
             Event::Forge { fault_index } => self.forge(fault_index),
             Event::OperationStep { fault_index } => self.continue_operation(fault_index),

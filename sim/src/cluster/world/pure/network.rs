@@ -20,22 +20,24 @@ const CLOSE_TIMEOUT: u64 = 500 * MILLISECOND;
 
 impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
-    pub(super) fn send(&mut self, from: u64, to: &Peer, message: Message) -> Option<u64> {
+    pub(super) fn send(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
         // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
         let reports_unreachable = message.lane() != Lane::Records;
-        let sender = self.node_id_of(from);
-        let lineage = self.host(from).node().and_then(|node| node.lineage());
-        let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
+        let sender = self.node_id_of(sender_host);
+        let lineage = self.host(sender_host).node().and_then(|node| node.lineage());
+        let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
         let mut is_sent = route.is_some();
-        if let Some((dialed_host, id)) = route
-            && let Some(receiving_host) = self.receiving_host(dialed_host, id, &message)
+        if let Some((dialed_host, receiver_id)) = route
+            && let Some(receiving_host) = self.receiving_host(dialed_host, receiver_id, &message)
         {
-            let envelope = Envelope { sender, receiver: id, lineage };
-            is_sent =
-                self.transmit(Path { from, to: receiving_host }, LinkMessage::Message(envelope, message));
+            let envelope = Envelope { sender, receiver: receiver_id, lineage };
+            is_sent = self.transmit(
+                Path { from: sender_host, to: receiving_host },
+                LinkMessage::Message(envelope, message),
+            );
         }
         match to {
-            Peer::Node(id) if reports_unreachable && !is_sent => Some(id.value()),
+            Peer::Node(receiver_id) if reports_unreachable && !is_sent => Some(receiver_id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
         }
     }
@@ -55,7 +57,7 @@ impl<A: Application> World<A> {
         match link.send(self.now, kbits_per_second, link_message) {
             SendOutcome::Leaves(Departure { at, message }) => self.depart(path, at, message),
             SendOutcome::Waits { window_at } => {
-                reachable!(self.marks, LinkQueued);
+                reachable!(self.coverage, LinkQueued);
                 if let Some(at) = window_at {
                     self.queue.push(at, Event::LinkFree { path });
                 }
@@ -63,8 +65,10 @@ impl<A: Application> World<A> {
                     matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
                 };
                 if !runs_old_release
-                    && let Some(description) = link
-                        .waste(kbits_per_second, self.network_faults.active().iter().any(causes_reordering))
+                    && let Some(description) = link.describe_waste(
+                        kbits_per_second,
+                        self.network_faults.active().iter().any(causes_reordering),
+                    )
                 {
                     let receiver =
                         if to == CLIENT_HOST { "the clients".to_owned() } else { format!("host {to}") };
@@ -157,13 +161,15 @@ impl<A: Application> World<A> {
     pub(super) fn arrival_time(
         &mut self,
         Path { from, to }: Path,
-        at: u64,
+        leaves_at: u64,
         length: impl FnOnce() -> usize,
     ) -> Option<u64> {
         match self.decide_fate(from, to, length) {
-            Fate::Delivered { delay, overtakes, damage: None, .. } => {
-                Some(self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes))
-            }
+            Fate::Delivered { delay, overtakes, damage: None, .. } => Some(self.arrivals.schedule(
+                (Host(from), Host(to)),
+                leaves_at + delay * MICROSECOND,
+                overtakes,
+            )),
             Fate::Delivered { .. } | Fate::Dropped(_) => None,
         }
     }
@@ -182,31 +188,31 @@ impl<A: Application> World<A> {
         fate
     }
 
-    pub(super) fn on_message(&mut self, envelope: Envelope, to: u64, message: Message) {
+    pub(super) fn on_message(&mut self, envelope: Envelope, receiving_host: u64, message: Message) {
         let Envelope { sender, receiver, lineage } = envelope;
-        if receiver != self.node_id_of(to) {
+        if receiver != self.node_id_of(receiving_host) {
             // The connection was to the node that had this address before.
             return;
         }
         let required_level = level_of(&message);
         let input = Input::Message { from: node_id(sender), message };
-        let supported_level = self.host(to).feature_level;
+        let supported_level = self.host(receiving_host).feature_level;
         if required_level > supported_level {
             // The receiver drops a message that its version cannot decode.
-            if self.host(to).process.is_some() {
-                self.checkers.on_input(self.roster.id(to), &input);
+            if self.host(receiving_host).process.is_some() {
+                self.checkers.on_input(self.roster.id(receiving_host), &input);
             }
             return;
         }
         // The QUIC server announces the lineage that the stream of a message has named.
-        if let Some(process) = &mut self.host(to).process
+        if let Some(process) = &mut self.host(receiving_host).process
             && process.node().is_some()
-            && process.lineage != lineage
+            && process.announced_lineage != lineage
         {
-            process.lineage = lineage;
-            self.feed(to, Input::peer_lineage(node_id(receiver), lineage));
+            process.announced_lineage = lineage;
+            self.feed(receiving_host, Input::peer_lineage(node_id(receiver), lineage));
         }
-        self.deliver(to, input);
+        self.deliver(receiving_host, input);
     }
 
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
@@ -233,16 +239,19 @@ impl<A: Application> World<A> {
             let delay = self.random_delay(link_key(node, peer), 100, 500);
             return self.queue.push(now + delay, Event::Dial { node, process_number, peer: address });
         }
-        let id = self.node_id_of(peer);
+        let peer_id = self.node_id_of(peer);
         let previous_id =
-            self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
-        if previous_id.is_some_and(|previous_id| previous_id != id) {
+            self.host(node).process.as_mut().and_then(|process| process.links.insert(address, peer_id));
+        if previous_id.is_some_and(|previous_id| previous_id != peer_id) {
             self.feed(node, link_down(address));
         }
         if address.is_alias() {
             self.count_effect_of_kind(FaultKind::TwoNames);
         }
-        self.deliver(node, Input::Link { name: address.name(), state: LinkState::Up { node: node_id(id) } });
+        self.deliver(
+            node,
+            Input::Link { name: address.name(), state: LinkState::Up { node: node_id(peer_id) } },
+        );
     }
 
     /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.

@@ -36,7 +36,7 @@ impl<A: Application> World<A> {
     /// Fires the timers of a node and carries out its outputs, unless further inputs of a batch follow.
     pub(super) fn complete_step(&mut self, node: u64) {
         let host = self.host(node);
-        if !host.is_batching && host.process.is_some() {
+        if !host.is_receiving_batch && host.process.is_some() {
             self.fire_due_timers(node);
             self.drain(node);
         }
@@ -48,35 +48,35 @@ impl<A: Application> World<A> {
     }
 
     fn pass_arrival(&mut self, node: u64, arrival: Arrival) {
-        let world_now = self.now;
+        let world_time = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let now = host.clock.local(world_now);
+        let local_now = host.clock.local(world_time);
         let Some(process) = &mut host.process else { return };
         if let Some(input) = arrival.observed() {
             if matches!(
                 input,
                 Input::Request { from: Caller::Operator, request: Request::HandOver { .. }, .. }
             ) {
-                self.transferred_at = world_now;
+                self.last_transfer_request_at = world_time;
             }
             self.checkers.on_input(self.roster.id(node), input);
-            self.trace.record(world_now, &Record::Input { node, now: now.as_nanos(), input });
+            self.trace.record(world_time, &Record::Input { node, now: local_now.as_nanos(), input });
         }
-        process.handle(now, arrival);
+        process.handle(local_now, arrival);
     }
 
     /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
     fn fire_due_timers(&mut self, node: u64) {
-        let world_now = self.now;
+        let world_time = self.now;
         let host = &mut self.hosts[index_of(node)];
-        let now = host.clock.local(world_now);
+        let local_now = host.clock.local(world_time);
         let Some(process) = &mut host.process else { return };
-        let is_due = process.deadline().is_some_and(|deadline| deadline <= now);
+        let is_due = process.deadline().is_some_and(|deadline| deadline <= local_now);
         if !is_due {
             return;
         }
-        self.trace.record(world_now, &Record::Timeout { node, now: now.as_nanos() });
-        process.handle_timeout(now);
+        self.trace.record(world_time, &Record::Timeout { node, now: local_now.as_nanos() });
+        process.handle_timeout(local_now);
         if let Some(fault_index) = host.clock_drift_fault {
             let window = &self.scenario.faults[fault_index];
             self.effects.count(window.id, window.fault.kind());
@@ -97,8 +97,9 @@ impl<A: Application> World<A> {
                 }
                 self.perform(node, action, &mut unreachable_peers);
             }
-            let is_lax = self.host(node).process.as_ref().is_some_and(|process| process.is_lax);
-            if is_lax {
+            let has_minimal_driver =
+                self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver);
+            if has_minimal_driver {
                 // Reporting an unreachable peer is optional for a driver.
                 break;
             }
@@ -108,7 +109,7 @@ impl<A: Application> World<A> {
         }
         while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
             if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
-                self.finish_later(node, result);
+                self.deliver_after_disk_delay(node, result);
             } else {
                 self.deliver_job_result_later(node, result);
             }
@@ -116,7 +117,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return };
         let effort = process.take_effort();
         self.charge_effort(node, effort);
-        self.draw_node_state(node);
+        self.record_timeline_state(node);
         self.check_step(node, output_count);
         self.schedule_timer_or_stop(node);
     }
@@ -125,7 +126,7 @@ impl<A: Application> World<A> {
         match action {
             DriverAction::Output(output) => {
                 self.observe(node, &output);
-                let is_lost = self.trigger_at_output(node, &output);
+                let is_lost = self.trigger_faults_at_output(node, &output);
                 if !is_lost {
                     self.carry_out_output(node, output, unreachable_peers);
                 }
@@ -140,15 +141,15 @@ impl<A: Application> World<A> {
             }
             DriverAction::ReadWallClock => {
                 let input = self.read_wall_clock(node);
-                if self.host(node).process.as_ref().is_some_and(|process| process.is_lax) {
-                    self.finish_later(node, input);
+                if self.host(node).process.as_ref().is_some_and(|process| process.has_minimal_driver) {
+                    self.deliver_after_disk_delay(node, input);
                 } else {
                     self.feed(node, input);
                 }
             }
             DriverAction::Settled => {
                 if let Some(process) = &mut self.host(node).process {
-                    process.settled();
+                    process.record_settled();
                 }
             }
         }
@@ -157,23 +158,23 @@ impl<A: Application> World<A> {
     fn observe_work(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
             self.observe(node, output);
-            self.trigger_at_output(node, output);
+            self.trigger_faults_at_output(node, output);
         }
     }
 
     fn observe(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
         self.checkers.on_output(self.roster.id(node), output);
-        self.marks.observe(node, output);
+        self.coverage.observe(node, output);
         self.trace.record(self.now, &Record::Output { node, output });
     }
 
     fn carry_out_output(&mut self, node: u64, output: Output, unreachable_peers: &mut Vec<u64>) {
         match output {
             // Only a node of an earlier release has these four. It has its own disk.
-            Output::Write(batch) => self.write(node, &batch, None),
+            Output::Write(batch) => self.begin_write(node, &batch, None),
             Output::BuildSnapshot | Output::Read { .. } => {}
-            Output::SaveSnapshot(_) => self.finish_later(node, Input::SnapshotSaved),
+            Output::SaveSnapshot(_) => self.deliver_after_disk_delay(node, Input::SnapshotSaved),
             Output::Send { to, message } => unreachable_peers.extend(self.send(node, &to, message)),
             Output::Reply { id, reply } => self.send_reply(node, id, reply),
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
@@ -191,7 +192,7 @@ impl<A: Application> World<A> {
                 self.count_effect(node, FaultKind::FailingRestore)
             }
             Output::Event(NodeEvent::SnapshotRepaired { at, .. }) => {
-                reachable!(self.marks, SnapshotRepaired);
+                reachable!(self.coverage, SnapshotRepaired);
                 self.host(node).disk.on_snapshot_repaired(at);
             }
             // A hung disk of this world withholds a result without running, which the node rightly reports.
@@ -210,7 +211,7 @@ impl<A: Application> World<A> {
     /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
     fn on_elected(&mut self, node: u64, term: Term) {
         self.election_count += 1;
-        self.elected_at = self.now;
+        self.last_election_at = self.now;
         let mut leases = Vec::new();
         for (holder, host) in (1..).zip(&self.hosts) {
             if let Some(running_node) = host.node()
@@ -235,8 +236,8 @@ impl<A: Application> World<A> {
         let Some(process) = &mut host.process else { return };
         let Some(deadline) = process.deadline() else { return };
         let at = host.clock.world(deadline).max(self.now);
-        if process.timer_at.is_none_or(|timer_at| timer_at > at) {
-            process.timer_at = Some(at);
+        if process.next_timer_at.is_none_or(|timer_at| timer_at > at) {
+            process.next_timer_at = Some(at);
             self.queue.push(at, Event::Timer { node, process_number: process.number });
         }
     }
@@ -245,8 +246,8 @@ impl<A: Application> World<A> {
         let now = self.now;
         if let Some(process) = &mut self.host(node).process {
             // This timer has fired. A later one stays set.
-            if process.timer_at.is_some_and(|timer_at| timer_at <= now) {
-                process.timer_at = None;
+            if process.next_timer_at.is_some_and(|timer_at| timer_at <= now) {
+                process.next_timer_at = None;
             }
         }
         self.complete_step(node);

@@ -23,7 +23,7 @@ use crate::kit::runtime::choice::Draw;
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
 const LEAVE_DURATION: u64 = 200 * MILLISECOND;
 /// Time after the start of a split brain from which only one cluster may acknowledge writes, in milliseconds.
-const RESOLVED_AFTER: u64 = 10_000;
+const SPLIT_BRAIN_MILLIS_MAX: u64 = 10_000;
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
             }
             Fault::SplitBrain { node } if self.can_spare(*node) => {
                 let window = self.scenario.faults[fault_index].clone();
-                self.checkers.on_split_brain(Duration::from_millis(window.begins + RESOLVED_AFTER));
+                self.checkers.on_split_brain(Duration::from_millis(window.begins + SPLIT_BRAIN_MILLIS_MAX));
                 self.replace_disk(*node, &window);
             }
             Fault::WrongFounder { .. } => {
@@ -58,12 +58,12 @@ impl<A: Application> World<A> {
             }
             Fault::Clone { node } => self.clone_host(*node),
             Fault::WrongDatabase { node, .. } => {
-                self.host(*node).old_database = self.host(*node).disk.database.image()
+                self.host(*node).old_database_image = self.host(*node).disk.database.image()
             }
             Fault::TwoNames => self.names.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
-                    self.host(node).is_off = true;
+                    self.host(node).is_kept_off = true;
                     self.end_process(node, Cut::Killed);
                 }
             }
@@ -76,29 +76,29 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Recovery { node } if self.forced_recoveries.contains(&fault_index) => {
                 self.end_process(*node, Cut::Killed);
-                let wall = wall_at(self.now);
+                let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
                 if !self.hosts[super::index_of(*node)].disk.has_state(binary, &owner(*node)) {
                     self.checkers.exempt(Exemption::SurvivorLacksState);
                     self.is_over = true;
                     return;
                 }
-                let survivor = self.host(*node).disk.recover(&owner(*node), wall);
-                self.continue_alone(*node, window, survivor);
+                let survivor_state = self.host(*node).disk.force_recovery(&owner(*node), wall_clock);
+                self.continue_alone(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
                 let Some(backup) = self.backups.remove(&fault_index) else { return };
                 self.lose_all_but(*node);
                 self.end_process(*node, Cut::Killed);
-                let wall = wall_at(self.now);
+                let wall_clock = wall_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
-                let survivor = self.hosts[super::index_of(*node)].disk.restore_with(
+                let survivor_state = self.hosts[super::index_of(*node)].disk.restore_with(
                     binary,
                     &owner(*node),
                     &backup,
-                    wall,
+                    wall_clock,
                 );
-                self.continue_alone(*node, window, survivor);
+                self.continue_alone(*node, window, survivor_state);
             }
             Fault::Clone { .. } => {
                 self.end_process(self.roster.spare_host(), Cut::Killed);
@@ -115,7 +115,7 @@ impl<A: Application> World<A> {
                 self.names.have_moved = true;
                 self.effects.count(window.id, FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
-                    self.host(node).is_off = false;
+                    self.host(node).is_kept_off = false;
                     self.start_soon(node);
                 }
             }
@@ -154,12 +154,12 @@ impl<A: Application> World<A> {
         self.roster.release(node, self.now / MILLISECOND)
     }
 
-    fn members_of(&self, node: u64) -> Option<&Membership> {
+    fn membership_of(&self, node: u64) -> Option<&Membership> {
         self.hosts[super::index_of(node)].process.as_ref()?.membership()
     }
 
     fn is_member(&self, node: u64) -> bool {
-        self.members_of(node).is_some_and(|members| members.contains(node_id(node)))
+        self.membership_of(node).is_some_and(|members| members.contains(node_id(node)))
     }
 
     /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
@@ -181,20 +181,25 @@ impl<A: Application> World<A> {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, survivor: Result<SurvivorState, BackupError>) {
+    fn continue_alone(
+        &mut self,
+        node: u64,
+        window: &Window,
+        survivor_state: Result<SurvivorState, BackupError>,
+    ) {
         let binary = Binary { app: &self.app, release: self.installed_release(node) };
         let disk = &mut self.hosts[super::index_of(node)].disk;
-        let recovered = survivor.and_then(|survivor| {
-            let rows = disk.rows_not_from_log(binary, &survivor)?;
+        let recovered = survivor_state.and_then(|survivor_state| {
+            let rows = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_all(&owner(node))?;
-            Ok((rows, survivor, durable))
+            Ok((rows, survivor_state, durable))
         });
         match recovered {
-            Ok((rows, survivor, durable)) => {
+            Ok((rows, survivor_state, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
-                self.bring_back(node, &survivor.durable);
+                self.bring_back(node, &survivor_state.durable);
                 self.checkers.adopt_rows(&self.app, rows, &durable);
-                self.checkers.on_recovery(node, &survivor, &durable);
+                self.checkers.on_recovery(node, &survivor_state, &durable);
                 self.start_soon(node);
             }
             Err(error) => self.checkers.on_operation_failure(node, &error),
@@ -208,7 +213,7 @@ impl<A: Application> World<A> {
         let has_all_voters =
             |members: &Membership| !members.is_joint() && members.voters().len() == node_count;
         let mut other_nodes = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
-        other_nodes.all(|other| self.members_of(other).is_some_and(has_all_voters))
+        other_nodes.all(|other| self.membership_of(other).is_some_and(has_all_voters))
     }
 
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.

@@ -55,7 +55,7 @@ impl<A: Application> World<A> {
             return self.queue.push(shape.work_until * MILLISECOND, Event::CheckEnd);
         }
         let is_idle = self.clients.iter().all(|client| client.worker.is_idle());
-        if self.has_settled(is_idle) {
+        if self.can_end(is_idle) {
             self.finish();
         } else {
             self.queue.push(self.now + CHECK_INTERVAL * MILLISECOND, Event::CheckEnd);
@@ -63,24 +63,24 @@ impl<A: Application> World<A> {
     }
 
     /// Checks all nodes once more, and returns whether the run can end.
-    fn has_settled(&mut self, are_clients_idle: bool) -> bool {
+    fn can_end(&mut self, are_clients_idle: bool) -> bool {
         for node in 1..=self.roster.spare_host() {
             self.host(node).has_partition_output = true;
             self.check_node(node, 0);
         }
         let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
-        let all_run = present_nodes.is_subset(&self.running_node_ids().collect());
+        let are_all_running = present_nodes.is_subset(&self.running_node_ids().collect());
         let mut fetching_nodes = self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
         self.checkers.fetched_bytes =
             fetching_nodes.clone().filter_map(|node| node.health().state_bytes_fetched).sum();
         let is_work_done = are_clients_idle && self.programs.is_none();
         let has_caught_up = is_work_done
-            && all_run
+            && are_all_running
             && !fetching_nodes.any(|node| present_nodes.contains(&node.status().node.value()));
         let have_lost_nodes_stopped = self.have_lost_nodes_stopped();
         let is_idle = have_lost_nodes_stopped && has_caught_up;
         self.decay_after_workload();
-        self.checkers.set_unrepaired(self.unrepaired(&present_nodes));
+        self.checkers.set_unrepaired(self.describe_unrepaired_store(&present_nodes));
         self.phases.can_end(
             &self.scenario.shape,
             self.now / MILLISECOND,
@@ -93,11 +93,11 @@ impl<A: Application> World<A> {
     fn finish(&mut self) {
         self.is_over = true;
         self.compare_states();
-        self.measure_logs();
-        self.undecided =
-            self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.marks).is_err();
+        self.check_log_sizes();
+        self.is_linearizability_undecided =
+            self.checkers.finish(&self.app, &self.scenario, &self.history, &mut self.coverage).is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        self.marks.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
+        self.coverage.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
     }
 
     fn compare_states(&mut self) {

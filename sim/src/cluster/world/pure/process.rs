@@ -32,7 +32,7 @@ use crate::cluster::world::names::Address;
 /// What a process runs.
 enum Program<M> {
     /// A node of this build.
-    Present(Box<DrivenNode<Recorded<M>>>),
+    Current(Box<DrivenNode<Recorded<M>>>),
     /// A node of an earlier release, in a child process.
     Released(Box<ReleasedProgram>),
 }
@@ -50,7 +50,7 @@ pub(super) struct Process<M> {
     pub(super) number: u64,
     program: Program<M>,
     /// Release of the user's program.
-    release: u16,
+    app_release: u16,
     /// Recording of the latest inputs and outputs, if it was requested.
     ring: Option<Ring>,
     /// Clients that wait for an answer, by request.
@@ -59,11 +59,11 @@ pub(super) struct Process<M> {
     /// The last sender that was announced to the node.
     pub(super) announced_sender: Option<Sender>,
     /// The last lineage of a peer that was announced to it.
-    pub(super) lineage: Option<Lineage>,
+    pub(super) announced_lineage: Option<Lineage>,
     /// The job that has the state machine, until it runs.
     job: Option<NodeJob>,
     /// Whether the driver skips the optional duties of `docs/develop/custom-driver.md`, and delays the others if it may.
-    pub(super) is_lax: bool,
+    pub(super) has_minimal_driver: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
     pub(super) shutdown_deadline: Option<u64>,
     last_request_id: RequestId,
@@ -75,11 +75,11 @@ pub(super) struct Process<M> {
     /// Addresses that the process is connected to, with the ID of the node there.
     pub(super) links: SortedMap<Address, u64>,
     /// Time of the next timer, in the world's time.
-    pub(super) timer_at: Option<u64>,
+    pub(super) next_timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
     pub(super) is_writing: bool,
     /// Work of the present step, in units of [`effort::UNIT`].
-    effort: u64,
+    step_effort: u64,
 }
 
 /// Arguments of the start of a node.
@@ -90,9 +90,9 @@ pub(super) struct Start {
     pub(super) durable: Durable,
     pub(super) now: Instant,
     /// Release of the user's program.
-    pub(super) release: u16,
+    pub(super) app_release: u16,
     pub(super) has_custom_driver: bool,
-    pub(super) is_lax: bool,
+    pub(super) has_minimal_driver: bool,
 }
 
 impl<M: StateMachine> Process<M> {
@@ -106,8 +106,12 @@ impl<M: StateMachine> Process<M> {
             machine,
             start.now,
         )?;
-        let program = Program::Present(Box::new(DrivenNode::new(node, start.has_custom_driver)));
-        Ok(Process { release: start.release, is_lax: start.is_lax, ..Process::new(number, program) })
+        let program = Program::Current(Box::new(DrivenNode::new(node, start.has_custom_driver)));
+        Ok(Process {
+            app_release: start.app_release,
+            has_minimal_driver: start.has_minimal_driver,
+            ..Process::new(number, program)
+        })
     }
 
     /// Takes over a process that runs an earlier release.
@@ -117,24 +121,24 @@ impl<M: StateMachine> Process<M> {
 
     fn new(number: u64, program: Program<M>) -> Process<M> {
         Process {
-            effort: 0,
-            release: 1,
+            step_effort: 0,
+            app_release: 1,
             number,
             program,
             ring: None,
             requests: SortedMap::new(),
             claims: Claims::default(),
             announced_sender: None,
-            lineage: None,
+            announced_lineage: None,
             job: None,
-            is_lax: false,
+            has_minimal_driver: false,
             shutdown_deadline: None,
             last_request_id: RequestId::default(),
             gossip_requests: SortedMap::new(),
             last_call_id: 0,
             dialed_addresses: BTreeSet::new(),
             links: SortedMap::new(),
-            timer_at: None,
+            next_timer_at: None,
             is_writing: false,
         }
     }
@@ -142,13 +146,13 @@ impl<M: StateMachine> Process<M> {
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted or a job has its state
     /// machine. Returns the length of the image in bytes.
     pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
-        let Program::Present(driven) = &mut self.program else { return 0 };
+        let Program::Current(driven) = &mut self.program else { return 0 };
         let node = &mut driven.machine;
         if self.job.is_some() {
             return 0;
         }
         let Some(image) = node.image() else { return 0 };
-        let Some(machine) = copy_of_state_machine(node, app.machine_of(self.release)) else { return 0 };
+        let Some(machine) = copy_of_state_machine(node, app.machine_of(self.app_release)) else { return 0 };
         let encoded_image = encode_image(&image);
         node.replace_node(decode_image(&encoded_image).restore(machine));
         let restored_image = node.image().expect("a restored node has nothing to say");
@@ -159,7 +163,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns the node, unless it runs an earlier release.
     pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
         match &self.program {
-            Program::Present(driven) => Some(&driven.machine),
+            Program::Current(driven) => Some(&driven.machine),
             Program::Released(_) => None,
         }
     }
@@ -167,7 +171,7 @@ impl<M: StateMachine> Process<M> {
     /// Ends the process. Returns the files of a node that runs an earlier release, without the last write if it `is_write_lost`.
     pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
         match self.program {
-            Program::Present(_) => None,
+            Program::Current(_) => None,
             Program::Released(released) => {
                 // A batch that the world has not taken yet was never written.
                 let is_write = |output: &Output| matches!(output, Output::Write(_));
@@ -178,14 +182,14 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.program {
-            Program::Present(driven) => driven.machine.deadline(),
+            Program::Current(driven) => driven.machine.deadline(),
             Program::Released(released) => released.turn.deadline,
         }
     }
 
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
-            Program::Present(driven) => match &driven.stop_result {
+            Program::Current(driven) => match &driven.stop_result {
                 Some(Err(halt)) => Some(halt),
                 Some(Ok(())) | None => None,
             },
@@ -195,7 +199,7 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn standing(&self) -> Option<SoftState> {
         match &self.program {
-            Program::Present(driven) => driven.machine.standing(),
+            Program::Current(driven) => driven.machine.standing(),
             Program::Released(released) => {
                 released.turn.standing.map(|(role, term, leader)| SoftState { role, term, leader })
             }
@@ -204,21 +208,21 @@ impl<M: StateMachine> Process<M> {
 
     pub(super) fn indexes(&self) -> Option<Indexes> {
         match &self.program {
-            Program::Present(driven) => driven.machine.indexes(),
+            Program::Current(driven) => driven.machine.indexes(),
             Program::Released(released) => released.turn.indexes,
         }
     }
 
     pub(super) fn membership(&self) -> Option<&Membership> {
         match &self.program {
-            Program::Present(driven) => driven.machine.membership(),
+            Program::Current(driven) => driven.machine.membership(),
             Program::Released(released) => released.turn.membership.as_ref(),
         }
     }
 
     pub(super) fn has_committed_in_its_term(&self) -> bool {
         match &self.program {
-            Program::Present(driven) => driven.machine.has_committed_in_its_term(),
+            Program::Current(driven) => driven.machine.has_committed_in_its_term(),
             Program::Released(released) => released.turn.has_committed_in_its_term,
         }
     }
@@ -226,18 +230,18 @@ impl<M: StateMachine> Process<M> {
     /// Returns the replicas of a node that runs an earlier release.
     pub(super) fn released_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
         let Program::Released(released) = &self.program else { return Vec::new() };
-        let state = |replica: &protocol::Replica| {
+        let to_replica_state = |replica: &protocol::Replica| {
             let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
             let min_in_sync = to_usize(min_in_sync);
             (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
         };
-        released.turn.replicas.iter().map(state).collect()
+        released.turn.replicas.iter().map(to_replica_state).collect()
     }
 
     /// Returns the commands that were executed since the last call.
     pub(super) fn take_executed(&mut self) -> Vec<Executed> {
         match &mut self.program {
-            Program::Present(driven) => driven.machine.state_machine().take_executed(),
+            Program::Current(driven) => driven.machine.state_machine().take_executed(),
             Program::Released(released) => {
                 let executed = core::mem::take(&mut released.turn.executed).into_iter();
                 let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
@@ -254,10 +258,10 @@ impl<M: StateMachine> Process<M> {
     /// Returns the sessions that have ended since the last call.
     pub(super) fn take_ended_sessions(&mut self) -> Vec<SessionEnd> {
         match &mut self.program {
-            Program::Present(driven) => driven.machine.state_machine().take_ended_sessions(),
+            Program::Current(driven) => driven.machine.state_machine().take_ended_sessions(),
             Program::Released(released) => {
-                let ended = core::mem::take(&mut released.turn.ended).into_iter();
-                ended.map(|(session, index)| SessionEnd { session, index }).collect()
+                let ended_sessions = core::mem::take(&mut released.turn.ended).into_iter();
+                ended_sessions.map(|(session, index)| SessionEnd { session, index }).collect()
             }
         }
     }
@@ -271,7 +275,7 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
         let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
         match to {
-            Peer::Node(node) if self.is_lax => links.rfind(|(_, id)| *id == node.value()),
+            Peer::Node(node) if self.has_minimal_driver => links.rfind(|(_, id)| *id == node.value()),
             Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
             Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
         }
@@ -284,7 +288,7 @@ impl<M: StateMachine> Process<M> {
             ring.input(now, input);
         }
         match (&mut self.program, arrival) {
-            (Program::Present(_), arrival) => self.with_node(|driven| driven.handle(now, arrival)),
+            (Program::Current(_), arrival) => self.with_node(|driven| driven.handle(now, arrival)),
             (Program::Released(released), Arrival::Input(input)) => {
                 let turn = released.node.handle(now, input);
                 released.turn.merge(turn);
@@ -300,7 +304,7 @@ impl<M: StateMachine> Process<M> {
             ring.timeout(now);
         }
         match &mut self.program {
-            Program::Present(_) => self.with_node(|driven| driven.machine.handle_timeout(now)),
+            Program::Current(_) => self.with_node(|driven| driven.machine.handle_timeout(now)),
             Program::Released(released) => {
                 let turn = released.node.handle_timeout(now);
                 released.turn.merge(turn);
@@ -326,8 +330,8 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Records that the node has no further output.
-    pub(super) fn settled(&mut self) {
-        if let Program::Present(driven) = &self.program
+    pub(super) fn record_settled(&mut self) {
+        if let Program::Current(driven) = &self.program
             && let Some(ring) = &mut self.ring
         {
             ring.settled(&driven.machine);
@@ -337,14 +341,16 @@ impl<M: StateMachine> Process<M> {
     /// Returns whether the graceful shutdown has completed or timed out by `now`, in the world's time.
     pub(super) fn has_stopped(&self, now: u64) -> bool {
         match &self.program {
-            Program::Present(driven) => driven.stop_result.is_some(),
-            Program::Released(_) => self.shutdown_deadline.is_some_and(|until| until <= now),
+            Program::Current(driven) => driven.stop_result.is_some(),
+            Program::Released(_) => {
+                self.shutdown_deadline.is_some_and(|shutdown_deadline| shutdown_deadline <= now)
+            }
         }
     }
 
     /// Ends the node, and returns the last task of its store.
     pub(super) fn finish(self) -> Option<StoreTask> {
-        let Program::Present(driven) = self.program else { return None };
+        let Program::Current(driven) = self.program else { return None };
         Some(driven.machine.finish())
     }
 
@@ -365,14 +371,14 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn run_job(&mut self, steps_max: u64) -> Option<NodeInput> {
         // The first step needs no permission.
         let mut remaining_steps = 1..steps_max;
-        let Program::Present(driven) = &mut self.program else { return None };
+        let Program::Current(driven) = &mut self.program else { return None };
         Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
     pub(super) fn take_tape(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
-        let Program::Present(driven) = &self.program else { return None };
+        let Program::Current(driven) = &self.program else { return None };
         let ring = self.ring.get_or_insert_with(new_ring);
         let tape = ring.take(Reason::Asked);
         ring.settled(&driven.machine);
@@ -381,19 +387,19 @@ impl<M: StateMachine> Process<M> {
 
     /// Calls the node and counts its work. Does nothing if it runs an earlier release.
     fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
-        let Program::Present(driven) = &mut self.program else { return T::default() };
+        let Program::Current(driven) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
         driven.machine.state_machine().update(|condition| condition.is_on_task = true);
         let result = call(driven);
         driven.machine.state_machine().update(|condition| condition.is_on_task = false);
-        self.effort += effort::take();
+        self.step_effort += effort::take();
         result
     }
 
     /// Returns the work of the node since the last call.
     pub(super) fn take_effort(&mut self) -> u64 {
-        core::mem::take(&mut self.effort)
+        core::mem::take(&mut self.step_effort)
     }
 
     /// Assigns an ID to the request of a client and records who waits for the answer.
@@ -413,15 +419,17 @@ impl<M: StateMachine> Process<M> {
 
 /// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
 fn copy_of_state_machine<M: StateMachine>(node: &Node<Recorded<M>>, new_machine: M) -> Option<Recorded<M>> {
-    let state = node.state_machine();
-    let is_in_memory = state.stored().is_none();
-    if !is_in_memory || new_machine.rules() != state.rules() {
+    let original_machine = node.state_machine();
+    let is_in_memory = original_machine.stored().is_none();
+    if !is_in_memory || new_machine.rules() != original_machine.rules() {
         return None;
     }
     let mut machine = Recorded::new(new_machine, true);
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
-    machine.restore_as(version, &state.snapshot()).expect("a state machine reads what it has written");
-    Some(machine.with_records_of(state))
+    machine
+        .restore_as(version, &original_machine.snapshot())
+        .expect("a state machine reads what it has written");
+    Some(machine.with_records_of(original_machine))
 }
 
 // Outside of the generic code, these two are not compiled again for each application.

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance, sleep_until};
 
-use super::event::{Attempt, FIRST_CLIENT};
+use super::event::{Attempt, FIRST_PROGRAM_CLIENT};
 use crate::cluster::workload::actor::WorkloadEnvironment;
 use crate::cluster::world::identities::{Holder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
@@ -35,7 +35,7 @@ pub(super) struct RunningPrograms {
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
     /// Programs that wait for a reply, by the number of the request.
-    pub(super) waiting: SortedMap<u64, oneshot::Sender<Outcome>>,
+    pub(super) reply_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Outcomes for the next turn, each with the number of its request.
     pub(super) arrived_outcomes: Vec<(u64, Outcome)>,
     /// Tickets of those requests that are commands in a session.
@@ -102,7 +102,7 @@ impl WorkloadEnvironment for Outbox {
         seed: Seed,
     ) -> Client {
         let mut queues = lock(&self.0);
-        let client = FIRST_CLIENT + queues.client_count;
+        let client = FIRST_PROGRAM_CLIENT + queues.client_count;
         queues.client_count += 1;
         // Each client begins with another node.
         let node_count = to_u64(queues.node_ids.len());
@@ -118,14 +118,14 @@ impl WorkloadEnvironment for Outbox {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let mut key = [0; 32];
-        seed.stream("key", 0).fill(&mut key);
+        let mut joiner_key = [0; 32];
+        seed.stream("key", 0).fill(&mut joiner_key);
         // The random key also chooses the member that is asked.
-        let member_index = usize::from(key[0]) % config.members.len();
+        let member_index = usize::from(joiner_key[0]) % config.members.len();
         let host = Address::of(&config.members[member_index]).node;
         let member_id = node_id(lock(&self.0).node_ids[to_usize(host - 1)]);
         let member_client = self.client(Caller::Node(member_id), Duration::from_secs(2), seed);
-        Box::pin(async move { config.enroll_simulated(&member_client, key).await })
+        Box::pin(async move { config.enroll_simulated(&member_client, joiner_key).await })
     }
 }
 
@@ -143,7 +143,7 @@ impl RunningPrograms {
             self.tickets.insert(request_number, ticket);
         }
         self.tickets.retain(|request_number, _| {
-            self.waiting.get(request_number).is_some_and(|program| !program.is_closed())
+            self.reply_senders.get(request_number).is_some_and(|reply_to| !reply_to.is_closed())
         });
         if ticket.number == Ticket::END {
             return None;
@@ -154,13 +154,13 @@ impl RunningPrograms {
 
     /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
     pub(super) fn take_turn(&mut self, now_millis: u64) -> bool {
-        let RunningPrograms { runtime, origin, task, waiting, arrived_outcomes: arrived, .. } = self;
+        let RunningPrograms { runtime, origin, task, reply_senders, arrived_outcomes: arrived, .. } = self;
         let now = *origin + Duration::from_millis(now_millis);
         runtime.block_on(async {
             // The clock jumps, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
             for (request_number, outcome) in arrived.drain(..) {
-                if let Some(reply_to) = waiting.remove(&request_number) {
+                if let Some(reply_to) = reply_senders.remove(&request_number) {
                     // The program may have cancelled the request.
                     let _ = reply_to.send(outcome);
                 }

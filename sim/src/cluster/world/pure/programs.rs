@@ -50,7 +50,7 @@ impl<A: Application> World<A> {
             origin,
             task,
             outbox,
-            waiting: SortedMap::new(),
+            reply_senders: SortedMap::new(),
             arrived_outcomes: Vec::new(),
             tickets: SortedMap::new(),
             next_turn_millis: 1,
@@ -84,7 +84,7 @@ impl<A: Application> World<A> {
                 self.check_backup(file, report);
             }
             if let Some((host, command)) =
-                event.record(&mut self.checkers, &mut self.effects, &mut self.marks)
+                event.record(&mut self.checkers, &mut self.effects, &mut self.coverage)
             {
                 self.run_host_command(host, command);
                 for (host, id) in (1..).zip(&mut lock(&programs.outbox.0).node_ids) {
@@ -94,7 +94,7 @@ impl<A: Application> World<A> {
         }
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
         for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent {
-            programs.waiting.insert(attempt.request_number, reply_to);
+            programs.reply_senders.insert(attempt.request_number, reply_to);
             // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
                 && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS_CLIENT_NAME)

@@ -29,8 +29,9 @@ impl<A: Application> World<A> {
     pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connect_deadline: u64) {
         let now = self.now;
         let node = attempt.node;
-        self.trace
-            .draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.request_id(), &request));
+        self.trace.draw(|picture| {
+            picture.client_sends(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
+        });
         if attempt.is_local {
             self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
         } else {
@@ -54,11 +55,13 @@ impl<A: Application> World<A> {
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
             arrival = None;
         }
-        let stall = self.stall_time(&message);
+        let stall_time = self.stall_time(&message);
         match (message, arrival) {
-            (LinkMessage::Reply(attempt, _), Some(_)) if stall > 0 => self.break_connection(attempt, stall),
+            (LinkMessage::Reply(attempt, _), Some(_)) if stall_time > 0 => {
+                self.break_connection(attempt, stall_time)
+            }
             (LinkMessage::Request { attempt, request, .. }, Some(at)) => {
-                self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
+                self.queue.push(at + stall_time, Event::Request { node: attempt.node, attempt, request })
             }
             (LinkMessage::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
@@ -100,11 +103,11 @@ impl<A: Application> World<A> {
             }
             LinkMessage::Request { .. } | LinkMessage::Reply(..) | LinkMessage::Message(..) => return 0,
         };
-        let key = client_key(attempt.client);
+        let stream_key = client_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
-            && self.choices.stream(Draw::Stall, key).chance(1, STALL_ONE_IN);
-        if stalls { self.random_delay(key, 20, 500) } else { 0 }
+            && self.choices.stream(Draw::Stall, stream_key).chance(1, STALL_ONE_IN);
+        if stalls { self.random_delay(stream_key, 20, 500) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
@@ -137,13 +140,13 @@ impl<A: Application> World<A> {
             return self.refuse_connection(attempt);
         };
         let id = process.admit_request(attempt);
-        let from = attempt.sender.principal.role();
+        let caller = attempt.sender.principal.role();
         let node_id = self.roster.id(node);
         process
             .claims
             .record_request(id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
-        let is_announced = process.announced_sender.unwrap_or_else(|| from.into()) == attempt.sender;
-        if !is_announced {
+        let is_sender_announced = process.announced_sender.unwrap_or_else(|| caller.into()) == attempt.sender;
+        if !is_sender_announced {
             process.announced_sender = Some(attempt.sender);
         }
         self.client_connections.insert((attempt.client, node));
@@ -155,12 +158,13 @@ impl<A: Application> World<A> {
             }
             self.break_connection_soon(attempt);
         }
-        self.marks.observe_request(&request);
-        self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.request_id()));
-        if !is_announced {
+        self.coverage.observe_request(&request);
+        self.trace
+            .draw(|picture| picture.client_reaches(attempt.timeline_lane(), node, attempt.timeline_id()));
+        if !is_sender_announced {
             self.deliver(node, Input::sender(attempt.sender));
         }
-        self.deliver(node, Input::Request { id, from, request });
+        self.deliver(node, Input::Request { id, from: caller, request });
     }
 
     /// Passes the reply of a node to the checkers and the client.
@@ -171,7 +175,7 @@ impl<A: Application> World<A> {
         for response in process.claims.take_responses(id, &reply) {
             self.checkers.on_node_response(node_id, response);
         }
-        self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.request_id()));
+        self.trace.draw(|picture| picture.client_is_answered(attempt.timeline_lane(), attempt.timeline_id()));
         if attempt.is_local {
             self.queue.push(self.now + MICROSECOND, Event::ClientOutcome { attempt, outcome: Ok(reply) });
         } else {

@@ -40,7 +40,7 @@ fn transition_of(output: &Output) -> Option<Transition> {
 
 impl<A: Application> World<A> {
     /// Injects a targeted fault if an output of a host is the awaited step. Returns whether the output is lost.
-    pub(super) fn trigger_at_output(&mut self, host: u64, output: &Output) -> bool {
+    pub(super) fn trigger_faults_at_output(&mut self, host: u64, output: &Output) -> bool {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
             // A step without a message has only its node to lose.
@@ -72,18 +72,21 @@ impl<A: Application> World<A> {
         let mut is_lost = false;
         for mut armed in core::mem::take(&mut self.armed_faults) {
             let window = &self.scenario.faults[armed.fault_index];
-            let Fault::Strike { transition: awaited, step, victim } = window.fault else { continue };
-            if awaited != transition {
+            let Fault::Strike { transition: awaited_transition, step: awaited_step, victim } = window.fault
+            else {
+                continue;
+            };
+            if awaited_transition != transition {
                 self.armed_faults.push(armed);
                 continue;
             }
-            if armed.steps_passed < step {
+            if armed.steps_passed < awaited_step {
                 armed.steps_passed += 1;
                 self.armed_faults.push(armed);
                 continue;
             }
             self.effects.count(window.id, FaultKind::Strike);
-            self.marks.hit(transition.into());
+            self.coverage.hit(transition.into());
             match victim {
                 Victim::Node => self.cut_power_soon(host),
                 Victim::Peer => self.cut_power_soon(peer.unwrap_or(host)),

@@ -22,7 +22,7 @@ impl<A: Application> World<A> {
     /// Returns the release that a node runs if it starts now. `None` is the present one.
     pub(super) fn old_release_of(&self, node: u64) -> Option<Release> {
         let is_old = self.roster.features(node, self.now / MILLISECOND) < FEATURE_LEVEL;
-        if is_old { self.release.clone() } else { None }
+        if is_old { self.old_release.clone() } else { None }
     }
 
     /// Checks whether a node runs an earlier release.
@@ -68,13 +68,13 @@ impl<A: Application> World<A> {
 
     /// Records that a node is too old to start. It starts again after its upgrade.
     pub(super) fn on_outdated(&mut self, node: u64) {
-        reachable!(self.marks, Outdated);
+        reachable!(self.coverage, Outdated);
         self.checkers.on_outdated(self.roster.id(node));
     }
 
     /// Restarts a node with the other version, on the same disk.
     pub(super) fn change_version(&mut self, node: u64) {
-        if self.roster.is_enabled(node) && !self.host(node).is_off {
+        if self.roster.is_enabled(node) && !self.host(node).is_kept_off {
             self.end_process(node, Cut::Killed);
             self.schedule_start(node, 100, 500);
         }

@@ -54,12 +54,12 @@ impl<A: Application> World<A> {
         if busy_time == 0 {
             return;
         }
-        let until = self.now + busy_time;
+        let busy_until = self.now + busy_time;
         let host = self.host(node);
         let Some(process_number) = host.process_number() else { return };
-        host.busy_until = until;
+        host.busy_until = busy_until;
         host.deferred_events.get_or_insert_default();
-        self.queue.push(until, Event::WorkDone { node, process_number });
+        self.queue.push(busy_until, Event::WorkDone { node, process_number });
     }
 
     /// Resumes a node after its work, unless it has started more work since.
@@ -81,14 +81,14 @@ impl<A: Application> World<A> {
             return;
         }
         let later_events = batch.split_off(batch.len().min(BATCH_MAX));
-        host.is_batching = true;
+        host.is_receiving_batch = true;
         if batch.len() > 1 {
-            reachable!(self.marks, InputsBatched);
+            reachable!(self.coverage, InputsBatched);
         }
         for event in batch {
             self.dispatch(event);
         }
-        self.host(node).is_batching = false;
+        self.host(node).is_receiving_batch = false;
         self.complete_step(node);
         for event in later_events {
             self.dispatch(event);
@@ -98,18 +98,18 @@ impl<A: Application> World<A> {
     /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks
     /// thousands of entries.
     pub(super) fn propose_backlog(&mut self) {
-        if self.backlog_proposed >= self.scenario.shape.backlog {
+        if self.proposed_backlog_count >= self.scenario.shape.backlog {
             return;
         }
         self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.is_leader(*node)) else { return };
-        for number in self.backlog_proposed..self.backlog_proposed + BURST_COMMANDS {
+        for number in self.proposed_backlog_count..self.proposed_backlog_count + BURST_COMMANDS {
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
             let id = RequestId::new(FIRST_REQUEST_ID + number);
             self.feed(node, Input::Request { id, from: Caller::Client, request });
         }
-        self.backlog_proposed += BURST_COMMANDS;
+        self.proposed_backlog_count += BURST_COMMANDS;
         self.complete_step(node);
     }
 

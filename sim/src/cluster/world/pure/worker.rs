@@ -53,9 +53,10 @@ impl<M> Worker<M> {
 
     /// Returns the ID of the pending request: the number of its call, followed by [`OPENS_SESSION_BIT`].
     fn request_id(&self) -> u64 {
-        let is_opening = self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening);
+        let is_opening_session =
+            self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening_session);
         let call_bits = self.ticket.operation << 1;
-        if is_opening { call_bits | OPENS_SESSION_BIT } else { call_bits }
+        if is_opening_session { call_bits | OPENS_SESSION_BIT } else { call_bits }
     }
 
     fn uses_sessions(&self) -> bool {
@@ -69,37 +70,47 @@ impl<M> Worker<M> {
 
     /// Returns the request that sends a command, or opens or renews a session for it.
     fn command_input(&mut self, may_reuse_session: bool, has_faults: bool) -> ClientInput {
-        let renews = has_faults && self.rng.chance(1, 8);
+        let renews_session = has_faults && self.rng.chance(1, 8);
         let uses_sessions = self.uses_sessions();
-        let Some(PendingCall { call, is_opening, deadline, .. }) = &mut self.pending_call else {
+        let Some(PendingCall { call, is_opening_session, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
         };
         let command = self.ticket.wrap(call.bytes());
-        let until = *deadline;
+        let times_out_at = *deadline;
         let session = if may_reuse_session { self.session } else { None };
-        *is_opening = uses_sessions && (session.is_none() || renews);
+        *is_opening_session = uses_sessions && (session.is_none() || renews_session);
         let id = self.request_id();
         match session {
             // An empty command only renews the session.
-            Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
-            Some(session) => ClientInput::Execute { id, session, command, until },
+            Some(session) if renews_session => {
+                ClientInput::Execute { id, session, command: Bytes::new(), until: times_out_at }
+            }
+            Some(session) => ClientInput::Execute { id, session, command, until: times_out_at },
             None if uses_sessions => {
                 // Half of the workers with sessions use brief ones during the faults.
                 let is_brief = has_faults && self.ticket.client.is_multiple_of(4);
                 let lifetime = if is_brief { BRIEF_LIFETIME } else { self.session_lifetime };
-                ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
+                ClientInput::Ask {
+                    id,
+                    request: Request::Propose(Proposal::Open { lifetime }),
+                    until: times_out_at,
+                }
             }
-            None => ClientInput::Ask { id, request: Request::Propose(Proposal::Command(command)), until },
+            None => ClientInput::Ask {
+                id,
+                request: Request::Propose(Proposal::Command(command)),
+                until: times_out_at,
+            },
         }
     }
 }
 
 impl<A: Application> World<A> {
     /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
-    pub(super) fn run_worker(&mut self, index: usize, has_faults: bool, is_over: bool) -> u64 {
+    pub(super) fn run_worker(&mut self, client_index: usize, has_faults: bool, is_work_over: bool) -> u64 {
         let now = self.now;
         let instant = self.instant();
-        let client = &mut self.clients[index];
+        let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
         if let Some(pending_call) = &worker.pending_call {
             if now < pending_call.cancels_at {
@@ -107,19 +118,20 @@ impl<A: Application> World<A> {
             }
             client.machine.handle(instant, ClientInput::Cancel { id: worker.request_id() });
             client.attempts.abandon(instant);
-            let may_be_executed = matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening;
+            let may_be_executed =
+                matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening_session;
             let outcome = if may_be_executed {
                 Outcome::Unknown
             } else {
                 Outcome::Failed { reason: "the program did not want to wait".to_owned() }
             };
-            self.finish_call(index, outcome);
-            return self.run_worker(index, has_faults, is_over);
+            self.finish_call(client_index, outcome);
+            return self.run_worker(client_index, has_faults, is_work_over);
         }
         if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = idle_until_millis * MILLISECOND;
         }
-        if is_over {
+        if is_work_over {
             return NEVER;
         }
         if now < worker.next_call_at {
@@ -138,13 +150,19 @@ impl<A: Application> World<A> {
         self.history.call(worker.ticket, call.clone(), now);
         let is_cancelled = has_faults && worker.rng.chance(1, 50);
         let cancels_at = if is_cancelled { now + worker.rng.between(1, 300) * MILLISECOND } else { NEVER };
-        let until = instant + Duration::from_millis(timeout_millis);
-        worker.pending_call =
-            Some(PendingCall { call: call.clone(), is_opening: false, deadline: until, cancels_at });
+        let times_out_at = instant + Duration::from_millis(timeout_millis);
+        worker.pending_call = Some(PendingCall {
+            call: call.clone(),
+            is_opening_session: false,
+            deadline: times_out_at,
+            cancels_at,
+        });
         let input = match call {
-            Call::Query(query) => {
-                ClientInput::Ask { id: worker.request_id(), request: Request::Query { query }, until }
-            }
+            Call::Query(query) => ClientInput::Ask {
+                id: worker.request_id(),
+                request: Request::Query { query },
+                until: times_out_at,
+            },
             Call::Command(_) => {
                 // After the faults, the program does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
@@ -158,16 +176,16 @@ impl<A: Application> World<A> {
     }
 
     /// Handles the end of a request of a program.
-    pub(super) fn on_call_done(&mut self, index: usize, id: u64, result: Result<Reply, ClientError>) {
+    pub(super) fn on_call_done(&mut self, client_index: usize, id: u64, result: Result<Reply, ClientError>) {
         let at = self.instant();
-        let client = &mut self.clients[index];
+        let client = &mut self.clients[client_index];
         let worker = &mut client.worker;
         if worker.is_idle() || id != worker.request_id() {
             return;
         }
-        let is_opening = id & OPENS_SESSION_BIT != 0;
+        let is_opening_session = id & OPENS_SESSION_BIT != 0;
         let outcome = match result {
-            Ok(reply) if is_opening => {
+            Ok(reply) if is_opening_session => {
                 if let Reply::Opened { session } = reply {
                     worker.session = Some(session);
                 }
@@ -186,20 +204,20 @@ impl<A: Application> World<A> {
                     worker.session = None;
                 }
                 let is_outcome_unknown = is_expired || matches!(error, ClientError::Unknown(_));
-                if !is_opening && is_outcome_unknown {
+                if !is_opening_session && is_outcome_unknown {
                     Outcome::Unknown
                 } else {
                     Outcome::Failed { reason: error.to_string() }
                 }
             }
         };
-        self.finish_call(index, outcome);
+        self.finish_call(client_index, outcome);
     }
 
     /// Records the outcome of a call, which may be unknown, and schedules the next one.
-    fn finish_call(&mut self, index: usize, outcome: Outcome) {
+    fn finish_call(&mut self, client_index: usize, outcome: Outcome) {
         let now = self.now;
-        let worker = &mut self.clients[index].worker;
+        let worker = &mut self.clients[client_index].worker;
         let Some(PendingCall { call, .. }) = worker.pending_call.take() else { return };
         let ticket = worker.ticket;
         if let Outcome::Done { answer, .. } = &outcome {
@@ -218,7 +236,7 @@ impl<A: Application> World<A> {
             let shape = &self.scenario.shape;
             let minority_phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
             if minority_phase.contains(&now) && !self.network_faults.active().is_empty() {
-                reachable!(self.marks, ServedByQuorum);
+                reachable!(self.coverage, ServedByQuorum);
             }
         }
         self.history.end(ticket, now, outcome);

@@ -64,9 +64,9 @@ impl WorkloadEnvironment for ClientHost {
         let environment = self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default());
         let enrolled = Arc::clone(&self.enrolled);
         Box::pin(async move {
-            let (pair, key) = key_pair(seed)?;
+            let (pair, private_key) = key_pair(seed)?;
             let welcome = config.enroll(&environment?, &pair.serialize_pem()).await?;
-            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster(), key.into()));
+            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster(), private_key.into()));
             Ok(welcome)
         })
     }

@@ -37,7 +37,7 @@ use crate::kit::faults::FaultKind;
 use crate::reachable;
 
 /// Time within which a node stops after its owner has dropped it. A pause may delay that.
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a process has ended.
 enum Exit {
@@ -108,7 +108,7 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 
 /// Runs one process until it ends. Fails if it does not start.
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
-    let Installation { hardware, certificate, stop_signal, embedder_past } = installation;
+    let Installation { hardware, certificate, stop_signal, embedder_history } = installation;
     let id = lock(&shared.roster).id(host);
     *lock(&hardware.started) += 1;
     let process_number = *lock(&hardware.started);
@@ -125,8 +125,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let holder = Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate) };
     let enrolled_credentials = lock(&shared.enrolled).get(&config.id).cloned();
     let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(holder));
-    let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
-    let mut builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
+    let bind_address = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
+    let mut builder = NodeBuilder::new(config, bind_address, PathBuf::new(), credentials);
     if shared.site.shape.has_noisy_neighbor {
         builder.limits = super::neighbor::LIMITS;
     }
@@ -148,7 +148,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
         observers,
     );
     lock(&hardware.disk).database.settle();
-    let node = node.map_err(|error| exit_of(&shared, host, &hardware, error))?;
+    let node = node.map_err(|error| report_exit(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(id);
     if priority > 0 {
         // A node that has halted already says so below.
@@ -160,15 +160,15 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let renewal = shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
     let embedder = has_embedder.then(|| {
-        Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_past)
+        Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_history)
     });
     let drops_node =
         shared.site.shape.trial != Some(Trial::Graceful) && seed.stream("shutdown", 0).chance(1, 4);
     let result = serve(node, embedder, &stop, renewal, drops_node).await;
-    check_end(&shared.site.checkers, host, watched).await;
+    check_stopped(&shared.site.checkers, host, watched).await;
     Ok(match result {
         Some(Ok(())) => Exit::ShutDown,
-        Some(Err(error)) => exit_of(&shared, host, &hardware, error),
+        Some(Err(error)) => report_exit(&shared, host, &hardware, error),
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
 }
@@ -235,9 +235,9 @@ fn open_machine(
 }
 
 /// Checks that a node without an owner stops, and no longer shows a fencing token.
-async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
+async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
     let node_stopped = async { while leadership.changed().await.is_ok() {} };
-    let symptom = if tokio::time::timeout(STOPS_WITHIN, node_stopped).await.is_err() {
+    let symptom = if tokio::time::timeout(STOP_TIMEOUT, node_stopped).await.is_err() {
         "still runs"
     } else if leadership.borrow().fencing_token().is_some() {
         "still shows a fencing token"
@@ -250,7 +250,7 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
-fn exit_of(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
+fn report_exit(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);

@@ -45,14 +45,14 @@ impl Neighbor {
             let valid_credentials = self.renewals.credentials(Caller::Client);
             let query = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
-            let is_calm = actor.phase() == Phase::Healed;
+            let is_healed = actor.phase() == Phase::Healed;
             let connections_per_host = LIMITS.client_connections_max / 2;
             match actor.below(4) {
                 // More connections than one host may have.
                 0 => {
                     let reply_count =
                         self.burst(&valid_credentials, connections_per_host + 5, &[Request::Status]).await;
-                    if is_calm && reply_count > connections_per_host {
+                    if is_healed && reply_count > connections_per_host {
                         let description = format!(
                             "one host has {reply_count} connections to a node, of at most {connections_per_host}"
                         );

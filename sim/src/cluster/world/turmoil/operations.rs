@@ -60,27 +60,28 @@ impl Run {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
-        let wall = wall_at(self.now * MILLISECOND);
+        let wall_clock = wall_at(self.now * MILLISECOND);
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_recovery_begun => {
                 self.crash(sim, *node, Cut::Killed);
                 if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
                     return lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                 }
-                let survivor = lock(&self.hardware(*node).disk).recover(&owner(*node), wall);
-                self.continue_alone(*node, window, survivor);
+                let survivor_state =
+                    lock(&self.hardware(*node).disk).force_recovery(&owner(*node), wall_clock);
+                self.continue_alone(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
                 let Some(backup) = self.operation.backup.take() else { return };
                 self.lose_all_but(sim, *node);
                 self.crash(sim, *node, Cut::Killed);
-                let survivor = lock(&self.hardware(*node).disk).restore_with(
+                let survivor_state = lock(&self.hardware(*node).disk).restore_with(
                     self.binary(*node),
                     &owner(*node),
                     &backup,
-                    wall,
+                    wall_clock,
                 );
-                self.continue_alone(*node, window, survivor);
+                self.continue_alone(*node, window, survivor_state);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
                 self.operation.initial_member_fault = None;
@@ -144,19 +145,24 @@ impl Run {
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
-    fn continue_alone(&mut self, node: u64, window: &Window, survivor: Result<SurvivorState, BackupError>) {
-        let recovered = survivor.and_then(|survivor| {
+    fn continue_alone(
+        &mut self,
+        node: u64,
+        window: &Window,
+        survivor_state: Result<SurvivorState, BackupError>,
+    ) {
+        let recovered = survivor_state.and_then(|survivor_state| {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
-            let rows = disk.rows_not_from_log(binary, &survivor)?;
+            let rows = disk.rows_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_all(&owner(node))?;
-            Ok((rows, survivor, durable))
+            Ok((rows, survivor_state, durable))
         });
         match recovered {
-            Ok((rows, survivor, durable)) => {
+            Ok((rows, survivor_state, durable)) => {
                 lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
                 lock(&self.shared.site.checkers).adopt_rows(&self.shared.app, rows, &durable);
-                lock(&self.shared.site.checkers).on_recovery(node, &survivor, &durable);
+                lock(&self.shared.site.checkers).on_recovery(node, &survivor_state, &durable);
                 self.restart_soon(node);
             }
             Err(error) => lock(&self.shared.site.checkers).on_operation_failure(node, &error),

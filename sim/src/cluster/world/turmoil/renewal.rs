@@ -29,7 +29,7 @@ pub(super) struct Renewals {
     /// certificates of the new one, and then none trusts the old one.
     rotation_times: Option<[u64; 3]>,
     /// Time between two certificates of a holder, each of which lasts twice as long.
-    period: Option<u64>,
+    renewal_period: Option<u64>,
     lapse: Option<Lapse>,
 }
 
@@ -44,14 +44,14 @@ impl Renewals {
     pub(super) fn of(shape: &Shape) -> Renewals {
         // Among faults, connections break before and after each step. Without any, each call is checked.
         let start_millis = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
-        let interval = (shape.faults_until / 4).max(if start_millis > 0 { 2000 } else { 0 });
+        let step_interval = (shape.faults_until / 4).max(if start_millis > 0 { 2000 } else { 0 });
         // Holders renew their certificates after half of the lifetime.
         let period = u64::from(shape.certificate_seconds) / 2 * 1000;
         Renewals {
             rotation_times: shape
                 .renews_certificates
-                .then(|| [1, 2, 3].map(|step| start_millis + step * interval)),
-            period: (period > 0).then_some(period),
+                .then(|| [1, 2, 3].map(|step| start_millis + step * step_interval)),
+            renewal_period: (period > 0).then_some(period),
             lapse: shape
                 .certificate_lapse()
                 .map(|lapse| Lapse { expires_at: lapse.start * 1000, renews_at: lapse.end * 1000 }),
@@ -59,7 +59,7 @@ impl Renewals {
     }
 
     pub(super) fn is_enabled(self) -> bool {
-        self.rotation_times.is_some() || self.period.is_some()
+        self.rotation_times.is_some() || self.renewal_period.is_some()
     }
 
     /// Returns the credentials that a node or client gets now.
@@ -87,7 +87,7 @@ impl Renewals {
 
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
-        let period = self.period?;
+        let period = self.renewal_period?;
         let regular_expiry = (now / period + 2) * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
@@ -107,7 +107,7 @@ impl Renewals {
         if let Some(lapse) = self.lapse {
             times.extend([lapse.expires_at, lapse.renews_at]);
         }
-        if let Some(period) = self.period {
+        if let Some(period) = self.renewal_period {
             times.push((now / period + 1) * period);
         }
         times.into_iter().filter(|at| *at > now).min()

@@ -63,7 +63,7 @@ enum StepKind {
 struct PendingCrash {
     fault_index: usize,
     /// Time since which it waits, in milliseconds.
-    since: u64,
+    waiting_since: u64,
 }
 
 /// Progress of the operator's action.
@@ -88,7 +88,7 @@ pub(super) struct Run {
     /// Nodes that restart soon, with the time of the restart.
     pub(super) pending_restarts: SortedMap<u64, u64>,
     /// Old copies of disks, by the index of the fault that will put them back.
-    disk_images: SortedMap<usize, Image>,
+    old_disk_images: SortedMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come, each with its time and its host.
@@ -97,7 +97,7 @@ pub(super) struct Run {
     pub(super) stopping_host: Option<u64>,
     pub(super) now: u64,
     /// Whether the linearizability search reached its step limit without a result.
-    undecided: bool,
+    is_linearizability_undecided: bool,
 }
 
 impl Run {
@@ -115,7 +115,7 @@ impl Run {
             hardware: Hardware::new(store),
             certificate: Arc::default(),
             stop_signal: Arc::default(),
-            embedder_past: Arc::default(),
+            embedder_history: Arc::default(),
         });
         let hosts = hosts.collect();
         let roster = Roster::new(scenario, &app);
@@ -143,13 +143,13 @@ impl Run {
             fault_steps: fault_steps(&scenario.faults),
             pending_crashes: SortedMap::new(),
             pending_restarts: SortedMap::new(),
-            disk_images: SortedMap::new(),
+            old_disk_images: SortedMap::new(),
             operation: Operation::default(),
             phases: Phases::default(),
             stopping_host: None,
             version_changes,
             now: 0,
-            undecided: false,
+            is_linearizability_undecided: false,
         }
     }
 
@@ -165,7 +165,7 @@ impl Run {
         while !self.is_over(&mut sim) {
             self.now = saturating_u64(sim.elapsed().as_millis());
             self.end_phase();
-            self.switch_faults(&mut sim);
+            self.apply_due_faults(&mut sim);
             self.serve_programs(&mut sim);
             if let Err(error) = sim.step() {
                 lock(&self.shared.site.checkers)
@@ -201,7 +201,7 @@ impl Run {
         for tape in lock(&self.shared.tapes).drain(..) {
             Flights::of(self.shared.site.seed).check(tape, &mut checkers, &mut lock(marks));
         }
-        self.undecided =
+        self.is_linearizability_undecided =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
         lock(&self.shared.final_states).retain(|node, _| present_nodes.contains(node));
         checkers.compare_states(&lock(&self.shared.final_states));
@@ -218,7 +218,7 @@ impl Run {
         self.fault_steps.sort_by_key(|step| Reverse(step.at));
     }
 
-    fn switch_faults(&mut self, sim: &mut Sim<'_>) {
+    fn apply_due_faults(&mut self, sim: &mut Sim<'_>) {
         while let Some(FaultStep { fault_index, kind: step_kind, .. }) =
             self.fault_steps.pop_if(|step| step.at <= self.now)
         {
@@ -226,7 +226,7 @@ impl Run {
             if step_kind == StepKind::CopyDisk {
                 if let Some(node) = window.fault.target() {
                     let image = lock(&self.hardware(node).disk).image();
-                    self.disk_images.insert(fault_index, image);
+                    self.old_disk_images.insert(fault_index, image);
                 }
                 continue;
             }
@@ -251,7 +251,7 @@ impl Run {
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.pending_crashes.insert(*node, PendingCrash { fault_index, since: self.now });
+                self.pending_crashes.insert(*node, PendingCrash { fault_index, waiting_since: self.now });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -268,7 +268,7 @@ impl Run {
             }
             Fault::OldDisk { node, .. } => {
                 self.crash(sim, *node, Cut::Killed);
-                let Some(image) = self.disk_images.remove(&fault_index) else { return };
+                let Some(image) = self.old_disk_images.remove(&fault_index) else { return };
                 let has_changed = lock(&self.hardware(*node).disk).replace(image);
                 if has_changed {
                     lock(&self.shared.site.checkers).on_disk_reverted(*node);
@@ -288,8 +288,8 @@ impl Run {
                 self.hardware(*node).pause_gate.close();
                 self.count_effect(*node, kind);
             }
-            Fault::ClockJump { node, ahead } => {
-                self.hardware(*node).clock.jump(self.now * MILLISECOND, ahead * MILLISECOND);
+            Fault::ClockJump { node, ahead: jump_millis } => {
+                self.hardware(*node).clock.jump(self.now * MILLISECOND, jump_millis * MILLISECOND);
                 self.count_effect(*node, kind);
             }
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * MILLISECOND, *ppm),
@@ -298,8 +298,9 @@ impl Run {
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                let shift = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
-                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = Some(shift));
+                let shift_blocks = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
+                lock(&self.hardware(*node).disk)
+                    .change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
             _ => self.begin_operation(sim, fault_index, &window.fault),
@@ -329,7 +330,7 @@ impl Run {
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                lock(&self.hardware(*node).disk).change_faults(|disk| disk.misdirects_by = None);
+                lock(&self.hardware(*node).disk).change_faults(|faults| faults.misdirects_by = None);
                 if lock(&self.shared.site.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, Cut::Killed);
@@ -347,12 +348,12 @@ impl Run {
     /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
     /// harm, but not for long.
     fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
-        let is_due = |node: u64, since: u64| {
-            lock(&self.hardware(node).disk).is_busy() || self.now >= since + WRITE_WAIT_MAX
+        let is_due = |node: u64, waiting_since: u64| {
+            lock(&self.hardware(node).disk).is_busy() || self.now >= waiting_since + WRITE_WAIT_MAX
         };
         let pending_crashes = self.pending_crashes.iter();
         let due_crashes: Vec<(u64, usize)> = pending_crashes
-            .filter(|(node, crash)| is_due(**node, crash.since))
+            .filter(|(node, crash)| is_due(**node, crash.waiting_since))
             .map(|(node, crash)| (*node, crash.fault_index))
             .collect();
         for (node, fault_index) in due_crashes {
@@ -368,8 +369,8 @@ impl Run {
         self.pending_restarts.remove(&node);
         self.pending_crashes.remove(&node);
         let hardware = self.hardware(node).clone();
-        let key = process_key(node, *lock(&hardware.started));
-        let mut rng = self.shared.site.seed.stream("power loss", key);
+        let stream_key = process_key(node, *lock(&hardware.started));
+        let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(cut, &mut rng);
         lock(&self.shared.site.marks).started(node);
@@ -406,7 +407,7 @@ impl Run {
             restarts,
             records: trace.records(),
             hash: trace.hash(),
-            undecided: self.undecided,
+            undecided: self.is_linearizability_undecided,
             forgiven: checkers.has_stopped_checking(),
             violation: checkers.violation().cloned(),
         };

@@ -45,7 +45,7 @@ pub(super) struct Installation {
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop_signal: Arc<Mutex<Weak<Notify>>>,
     /// What the application on this host remembers.
-    pub(super) embedder_past: Arc<Mutex<HostHistory>>,
+    pub(super) embedder_history: Arc<Mutex<HostHistory>>,
 }
 
 /// Credentials that nodes have received in a token exchange.

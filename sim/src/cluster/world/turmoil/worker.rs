@@ -40,15 +40,15 @@ impl Worker {
         let mut memory = Default::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let mut session = None;
-        let mut was_calm = false;
+        let mut were_faults_over = false;
         let lifetime = self.actor.shape().session_lifetime();
         while !self.actor.is_work_over() {
-            let is_calm = self.actor.phase() > Phase::Faults;
-            if is_calm != was_calm {
-                was_calm = is_calm;
+            let are_faults_over = self.actor.phase() > Phase::Faults;
+            if are_faults_over != were_faults_over {
+                were_faults_over = are_faults_over;
                 session = None;
             }
-            let client = if is_calm { &self.long_timeout_client } else { &self.short_timeout_client };
+            let client = if are_faults_over { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
             let call = self.app.call(&mut memory, ticket, &mut rng);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
