@@ -134,12 +134,7 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
         "{target_owner:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
     ));
 
-    let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
-    let is_verified = Backup::read(&file[..]).and_then(Backup::verify).is_ok();
-    assert!(
-        corruption == Corruption::ChunkMissing || is_verified != is_damaged,
-        "`verify` misjudges a backup: {corruption:?}"
-    );
+    check_verification(&file, corruption);
     let open = |file| Backup::<&[u8]>::open(file, &target_owner).map(|backup| backup.at(RESTORE_TIME));
     let Ok(backup) = open(&file) else {
         assert!(corruption != Corruption::Intact || !may_restore, "an intact backup cannot be opened");
@@ -196,6 +191,16 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
         "a restore yields other batches"
     );
     run.marks.add(Mark::Restored, 1);
+}
+
+/// Checks that `verify` rejects exactly the backups with invalid checksums or lengths. A missing chunk may go either way.
+fn check_verification(file: &[u8], corruption: Corruption) {
+    let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
+    let is_verified = Backup::read(file).and_then(Backup::verify).is_ok();
+    assert!(
+        corruption == Corruption::ChunkMissing || is_verified != is_damaged,
+        "`verify` misjudges a backup: {corruption:?}"
+    );
 }
 
 /// Puts drawn files into a directory. Returns whether it still counts as vacant.

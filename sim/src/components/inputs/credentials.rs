@@ -31,10 +31,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
     let old_credentials = credentials(Holder { principal, certificate: 1 }, OWN_CA);
     let latest_credentials = credentials(Holder { principal, certificate: 2 }, OWN_CA);
-    assert!(!Authority::exists(directory.path()));
-    authority(OWN_CA).write(directory.path()).expect("a writable directory");
-    assert!(Authority::exists(directory.path()));
-    assert_eq!(Authority::read(directory.path()).expect("its own files").name(), authority(OWN_CA).name());
+    write_authority(directory.path());
 
     // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
     let mut files = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
@@ -45,14 +42,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         vec![&latest_credentials]
     };
     for written_credentials in credentials_to_write {
-        // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
-        let (previous_content, mode) =
-            *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
-        fs::write(path("own.key"), previous_content).expect("a writable directory");
-        fs::set_permissions(path("own.key"), fs::Permissions::from_mode(mode)).expect("its own file");
-        written_credentials.write(&path("own.pem"), &path("own.key")).expect("a writable directory");
-        let actual_mode = path("own.key").metadata().expect("a file that was written").mode() & 0o777;
-        assert_eq!(actual_mode, if previous_content.is_empty() { 0o600 } else { mode }, "the mode of a key");
+        overwrite_credentials(rng, written_credentials, &path("own.pem"), &path("own.key"));
         files[CERTIFICATE_FILE].push(read_text("own.pem"));
         files[KEY_FILE].push(read_text("own.key"));
     }
@@ -109,6 +99,30 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         reread.is_ok_and(|reread| reread == latest_credentials),
         "a link does not lead to the new credentials"
     );
+}
+
+/// Writes the files of the CA into an empty directory, and checks that they can be read back.
+fn write_authority(directory: &Path) {
+    assert!(!Authority::exists(directory));
+    authority(OWN_CA).write(directory).expect("a writable directory");
+    assert!(Authority::exists(directory));
+    assert_eq!(Authority::read(directory).expect("its own files").name(), authority(OWN_CA).name());
+}
+
+/// Writes credentials over an existing key file, and checks its mode.
+fn overwrite_credentials(
+    rng: &mut Stream,
+    credentials: &Credentials,
+    certificate_path: &Path,
+    key_path: &Path,
+) {
+    // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
+    let (previous_content, mode) = *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
+    fs::write(key_path, previous_content).expect("a writable directory");
+    fs::set_permissions(key_path, fs::Permissions::from_mode(mode)).expect("its own file");
+    credentials.write(certificate_path, key_path).expect("a writable directory");
+    let actual_mode = key_path.metadata().expect("a file that was written").mode() & 0o777;
+    assert_eq!(actual_mode, if previous_content.is_empty() { 0o600 } else { mode }, "the mode of a key");
 }
 
 /// Empties a file, marks the keys as encrypted, or puts an invalid character into the sections of a file.
