@@ -87,7 +87,7 @@ fn fmix64(mut bits: u64) -> u64 {
     bits ^ (bits >> 33)
 }
 
-/// Hashes `tag ‖ u32le(length of name) ‖ name ‖ rest`.
+/// Hashes `tag ‖ u32le(length of name) ‖ name ‖ suffix`.
 fn hash_tagged<const N: usize>(tag: [u8; TAG_BYTES], name: &[u8], suffix: [u8; N]) -> u64 {
     // Names never reach 4 GiB. If they did, all of them would be hashed with this length.
     let length = saturating_u32(name.len()).to_le_bytes();

@@ -42,7 +42,8 @@ use crate::base::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
-/// Divisor for chunks of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_MAX`] seconds, so that a short log has no chunk for each small batch.
+/// Divisor for small chunks, of up to [`SMALL_CHUNK_BYTES`] and [`CLOCK_SKEW_MAX`] seconds. They may take 1/`SMALL_CHUNK_DIVISOR`
+/// of the log, so that a short log does not get one chunk for each batch.
 const SMALL_CHUNK_DIVISOR: u32 = 16;
 /// Size up to which a chunk counts as small.
 const SMALL_CHUNK_BYTES: u64 = 16 * 1024;
@@ -90,14 +91,17 @@ pub struct Chunks {
     chunks: VecDeque<Chunk>,
     /// Total size of the chunks.
     bytes: u64,
-    /// Latest timestamp of any batch.
+    /// Highest timestamp of any batch, or 0 if no batch has had one.
     newest_timestamp: WallSeconds,
-    /// Timestamp of the last batch that has one.
+    /// Timestamp of the last batch that has one. It is below `newest_timestamp` after a clock was set back.
     last_timestamp: WallSeconds,
-    /// Earliest timestamp in the log.
+    /// Earliest timestamp in the log, or `None` if no batch has had one.
     oldest_timestamp: Option<WallSeconds>,
 }
 
+/// Consecutive batches that retention deletes together.
+///
+/// A missing time is [`WallSeconds::UNKNOWN`], which compares as later than any real time.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Chunk {
     /// Offset of its first record.
@@ -105,11 +109,13 @@ struct Chunk {
     /// Offset after its last record.
     end: Offset,
     bytes: u64,
-    /// Timestamp of its first batch, or of its last batch if the timestamps fall after this chunk.
+    /// Timestamp of its first batch. If the batch after this chunk has a lower timestamp than the chunk's last batch, it is
+    /// raised to that of the last batch, so that the peak is remembered.
     first_timestamp: WallSeconds,
     /// Time at which its last record was written, if known.
     last_written_at: WallSeconds,
-    /// Lowest of the earlier timestamps that are far above its own, or [`NO_CONTRADICTION`] if there is none.
+    /// Evidence of a wrong clock: the lowest timestamp earlier in the log that exceeds this chunk's by more than
+    /// [`CLOCK_SKEW_MAX`]. It is [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
     /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
     received_at: Option<Instant>,
@@ -118,12 +124,14 @@ struct Chunk {
 impl Chunks {
     /// Appends a batch of `length` bytes that was written at `time`.
     pub fn push(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
-        self.add(first, end, length, time, time);
+        let written_at = time;
+        self.add(first, end, length, time, written_at);
     }
 
-    /// Appends a batch of `length` bytes that was written just now, whatever its timestamp `time`.
+    /// Appends an uncommitted batch of `length` bytes. Its age does not count from its timestamp `time`.
     pub(crate) fn push_uncommitted(&mut self, first: Offset, end: Offset, length: u32, time: WallSeconds) {
-        self.add(first, end, length, time, WallSeconds::UNKNOWN);
+        let written_at = WallSeconds::UNKNOWN;
+        self.add(first, end, length, time, written_at);
     }
 
     /// Appends a batch with `timestamp` in its header. Its age counts from `written_at`, which may be unknown.
@@ -178,7 +186,7 @@ impl Chunks {
         if !is_far_above(&self.newest_timestamp) {
             return NO_CONTRADICTION;
         }
-        // The last chunk has usually found the answer already.
+        // Avoid the scan below if the contradiction of the last chunk holds for this timestamp, too.
         if let Some(last_chunk) = self.chunks.back()
             && last_chunk.first_timestamp <= timestamp
             && is_far_above(&last_chunk.contradicted_by)
@@ -207,7 +215,7 @@ impl Chunks {
             );
         }
         if new_chunk.last_written_at != WallSeconds::UNKNOWN {
-            // Earlier batches were written before this one.
+            // The preceding chunks of unknown age were written no later than this one, so they inherit its time.
             for chunk in
                 self.chunks.iter_mut().rev().take_while(|chunk| chunk.last_written_at == WallSeconds::UNKNOWN)
             {
@@ -222,7 +230,8 @@ impl Chunks {
         let newest_timestamp = self.newest_timestamp;
         self.chunks.reserve_exact(later_chunks.chunks.len());
         for mut chunk in later_chunks.chunks.iter().copied() {
-            if chunk.last_written_at.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0 {
+            let is_contradicted = chunk.last_written_at.0.saturating_add(CLOCK_SKEW_MAX) < newest_timestamp.0;
+            if is_contradicted {
                 let earlier_contradiction = self.lowest_contradiction(chunk.last_written_at);
                 let has_own_contradiction = chunk.contradicted_by != NO_CONTRADICTION;
                 chunk.contradicted_by = if has_own_contradiction {
@@ -273,7 +282,7 @@ impl Chunks {
         self.last_timestamp
     }
 
-    /// Returns a part of the log in which timestamps do not fall. The first batch that may have been written at or after `time`
+    /// Returns a part of the log in which timestamps never decrease. The first batch that may have been written at or after `time`
     /// is in that part, or follows it.
     ///
     /// A timestamp that is missing, or below an earlier one, does not show that its batch was written before `time`.
@@ -282,7 +291,9 @@ impl Chunks {
         let mut highest_timestamp = WallSeconds::default();
         for chunk in self.chunks.iter().filter(|chunk| chunk.first_timestamp != WallSeconds::UNKNOWN) {
             if time <= chunk.first_timestamp {
-                let is_adjacent = offsets.end == chunk.first || chunk.first == self.chunks[0].first;
+                // The range includes this chunk only if no skipped chunk lies before it.
+                let is_first_chunk = || chunk.first == self.chunks[0].first;
+                let is_adjacent = offsets.end == chunk.first || is_first_chunk();
                 let end = if is_adjacent { chunk.end } else { offsets.end };
                 return offsets.start..end;
             }
@@ -340,7 +351,7 @@ impl Chunks {
         *self = Chunks::default();
     }
 
-    /// Returns the start offset of the log after applying retention, or `None` if nothing can be deleted.
+    /// Returns the offset at which the log begins after applying retention, or `None` if nothing can be deleted.
     #[must_use]
     pub fn begin(&self, keep: &Keep) -> Option<Offset> {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
@@ -397,6 +408,7 @@ impl Keep {
         is_past_retry_window && chunk.end <= self.committed
     }
 
+    /// Returns whether the log still has its retention size if only `remaining_bytes` are left.
     fn exceeds_size(&self, remaining_bytes: u64) -> bool {
         self.retention.bytes.is_some_and(|retention_bytes| remaining_bytes >= retention_bytes)
     }

@@ -59,7 +59,7 @@ pub enum UpkeepResult {
 pub struct Space {
     /// Bytes of records that the node may write without another measurement.
     pub(crate) writable_bytes: u64,
-    /// Bytes after which it measures again.
+    /// Bytes of records after which the node measures again.
     pub(crate) step_bytes: u64,
     /// `None` if the free space of the disk is unknown.
     pub(crate) capacity: Option<Capacity>,
@@ -69,7 +69,7 @@ pub struct Space {
     pub(crate) sizes: Vec<(PartitionId, u64)>,
 }
 
-/// The bytes of records that a disk has, and those for which it has room after reclaiming the deleted ones.
+/// The space of a disk for records. Deleted records that are not reclaimed yet count as free.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Capacity {
     pub(crate) free_bytes: u64,

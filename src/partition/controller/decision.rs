@@ -1,6 +1,8 @@
 //! Decides what to do about a node, and explains the decision.
 //!
 //! One function computes the decision and its reason, so the action and its explanation cannot differ.
+//!
+//! A *claimant* is a process that sends heartbeats under a node's ID, but is not the one that the metadata has registered.
 
 use core::time::Duration;
 
@@ -16,6 +18,8 @@ use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, Nod
 
 /// Maximum number of topics in an explanation.
 const TOPICS_MAX: usize = 20;
+/// Number of heartbeat intervals without a heartbeat after which a node is reported as silent.
+const SILENT_AFTER_HEARTBEATS: u32 = 2;
 
 impl Controller {
     /// Decides what to do about a node.
@@ -56,6 +60,7 @@ impl Controller {
         match record.state {
             NodeState::Fenced if !observation.is_member => {
                 let has_no_replicas = metadata.partitions_of(node).next().is_none();
+                // A node that has left the Raft group is deregistered once its replicas have moved.
                 if has_no_replicas { Verdict::Forget } else { Verdict::Away }
             }
             NodeState::Fenced => self.verdict_on_fenced(now, record, watch, swim_state),
@@ -95,12 +100,14 @@ impl Controller {
         if !self.is_fresh(now, sender) {
             return Verdict::Away;
         }
+        // Heartbeats do not lift these two kinds of fencing.
         if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
             return Verdict::Barred;
         }
         if sender.heartbeat.is_leaving || matches!(swim_state, Some(Life::Dead | Life::Left)) {
             return Verdict::Away;
         }
+        // A node epoch is the log index of the registration.
         let has_applied_registration = sender.heartbeat.applied.value() >= record.epoch.value();
         if !has_applied_registration || watch.fitness.lacks_state {
             return Verdict::Behind;
@@ -130,10 +137,11 @@ impl Controller {
             return if is_gone { Verdict::Fence(FenceReason::Left) } else { Verdict::Stopping };
         }
         if is_leaving || has_left {
+            // Begin its graceful shutdown, which moves its leaderships away.
             return Verdict::Relieve;
         }
         let is_dead = swim_state == Some(Life::Dead);
-        // Gossip has no news of a removed member.
+        // Gossip never declares a removed member dead, so that gets the short timeout, too.
         let timeout = if is_dead || !is_member { fence_delay } else { silence_max };
         if silence >= timeout {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
@@ -141,10 +149,12 @@ impl Controller {
         if watch.fitness.lacks_state
             && watch.unfit_periods.since.is_some_and(|since| since + silence_max <= now)
         {
-            // Released clients decode the metadata, and would fail on a new variant of `FenceReason`.
+            // The node has been fetching its state for too long. `New` is the closest reason: released clients decode the
+            // metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
-        let has_missed_heartbeat = silence >= self.settings.beat_interval.saturating_mul(2);
+        let has_missed_heartbeat =
+            silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
         if has_missed_heartbeat { Verdict::Silent(timeout - silence) } else { Verdict::Well }
     }
 

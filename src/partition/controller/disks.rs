@@ -48,22 +48,27 @@ impl DiskQuery {
 /// The response to a [`DiskQuery`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct DiskReport {
+    /// The `sent_at` of the query, on the controller's clock.
     pub(crate) sent_at: Instant,
     /// `None` if the store does not measure it.
     pub(crate) capacity: Option<Capacity>,
     /// Bytes that the incoming partitions still need.
     pub(crate) pending_bytes: u64,
+    /// The node's logs of the partitions in the query.
     pub(crate) logs: Vec<(PartitionId, LogReport)>,
 }
 
 /// The state of one log on a node.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct LogReport {
+    /// Size of the log.
     pub(crate) bytes: u64,
+    /// Offset after its last record.
     pub(crate) end: Offset,
     pub(crate) is_damaged: bool,
 }
 
+/// The latest reports of the nodes' disks, and the copies in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Disks {
     /// Whether the caller delivers queries. Otherwise nothing is known, and everything fits.
@@ -72,7 +77,7 @@ pub(super) struct Disks {
     pub(super) queries: Vec<(NodeId, DiskQuery)>,
     /// The nodes that were queried.
     nodes: SortedMap<NodeId, Disk>,
-    /// The nodes that have responded since the last search.
+    /// The nodes that have responded since the last search for repairs.
     responsive_nodes: BTreeSet<NodeId>,
     /// The leader's log of each partition.
     leader_logs: SortedMap<PartitionId, LeaderLog>,
@@ -88,10 +93,11 @@ struct LeaderLog {
     reported_at: Instant,
 }
 
+/// The time after a failed copy in which further copies between the same two nodes are restricted.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct CopyBackoff {
     until: Instant,
-    /// Version of the target's record. Any change of the record, such as a restart, ends the backoff.
+    /// Version of the target's node record in the metadata. Any change of the record, such as a restart, ends the backoff.
     record_version: Option<LogIndex>,
     retry: Retry,
 }
@@ -101,8 +107,8 @@ struct CopyBackoff {
 enum Retry {
     /// The target was full, so a copy may start as soon as it has free space.
     Allowed,
-    /// A copy has started, and the backoff is remembered until that copy ends. If the target fills up again, it reports
-    /// free space that it lacks, as under a quota.
+    /// A copy has started, and the backoff is remembered until that copy ends. If the target fills up again, it must
+    /// be reporting free space that it cannot use, as under a quota, and the next backoff is `Forbidden`.
     Started,
     /// No copy starts before the backoff ends.
     Forbidden,
@@ -113,6 +119,7 @@ struct Disk {
     /// Reports that were requested before this time are ignored, because they lack the copies that have started since.
     valid_from: Instant,
     has_reported: bool,
+    /// `None` before the first report, and if the node's store does not measure its space.
     capacity: Option<Capacity>,
     /// Bytes that the copies to the node still need.
     pending_bytes: u64,
@@ -120,7 +127,9 @@ struct Disk {
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct CopyProgress {
+    /// The new replica's log, as last reported.
     log: LogReport,
+    /// Time at which the end of that log last changed, or at which tracking began.
     advanced_at: Instant,
 }
 
@@ -338,6 +347,7 @@ impl Disks {
         capacity.free_bytes <= *pending_bytes
     }
 
+    /// Returns the bytes that further copies may take on a node, or `None` if its capacity is unknown.
     fn free_space(&self, node: NodeId) -> Option<u64> {
         let disk = self.nodes.get(&node)?;
         let Capacity { free_bytes, used_bytes } = disk.capacity?;
@@ -345,13 +355,15 @@ impl Disks {
         Some(free_bytes.saturating_sub(headroom).saturating_sub(disk.pending_bytes))
     }
 
+    /// Returns the size of the leader's log, or 0 if it was not reported.
     fn partition_bytes(&self, id: PartitionId) -> u64 {
         self.leader_logs.get(&id).map_or(0, |leader_log| leader_log.log.bytes)
     }
 
     /// Returns whether no report is expected of a node.
     ///
-    /// A node with an earlier feature level may be a new release that is pinned to it. So it is queried once before this holds.
+    /// A node that registers a feature level without disk reports may still run a new release that is pinned to that level. So
+    /// it counts as silent only after it has been queried without a response.
     fn expects_no_report(&self, node: NodeId, metadata: &Metadata) -> bool {
         if !self.is_connected {
             return true;

@@ -13,7 +13,7 @@ use crate::partition::metadata::{Command, Election, Metadata, Partition, Why};
 
 /// Maximum number of partitions whose leadership is moved in one review.
 const ELECTIONS_AT_ONCE: usize = 64;
-/// Maximum number of partitions that are examined for that in one review.
+/// Maximum number of partitions whose leadership is examined in one review.
 const PARTITIONS_AT_ONCE: usize = 10_000;
 /// Number of heartbeat intervals between the return of a node and the return of its preferred leaderships.
 const FAILBACK_HEARTBEATS: u32 = 5;
@@ -26,10 +26,12 @@ impl Controller {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
-            if unfit_periods.ineligible_until + self.settings.calm <= now {
+            let has_long_been_fit = unfit_periods.ineligible_until + self.settings.calm <= now;
+            if has_long_been_fit {
                 unfit_periods.count = 0;
             }
-            if fitness.takeover_delay_max.is_some() {
+            let is_unfit = fitness.takeover_delay_max.is_some();
+            if is_unfit {
                 unfit_periods.since.get_or_insert(now);
             } else {
                 unfit_periods.since = None;
@@ -162,6 +164,7 @@ impl Controller {
             })
         };
         let in_sync = partition.replicas.iter().copied().filter(|node| partition.in_sync.contains(node));
+        // `false` sorts first, so a node that is not draining wins.
         in_sync.filter(is_fitter).min_by_key(|node| is_draining(*node, metadata))
     }
 }

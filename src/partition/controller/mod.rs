@@ -256,7 +256,7 @@ enum Subject {
 struct PendingCommand {
     /// Time after which it may be proposed again.
     retry_at: Instant,
-    /// Index up to which the leader's log contains it, or [`NOT_APPENDED`].
+    /// Index of the last log entry of the review that proposed it, or [`NOT_APPENDED`]. The command is at or before that index.
     last_index: LogIndex,
 }
 
@@ -266,7 +266,7 @@ struct LeaderRebalance {
     node: NodeId,
     /// Last partition that was examined.
     last_examined: Option<PartitionId>,
-    /// Whether the node leads all partitions up to `after` that it is preferred for.
+    /// Whether the node leads all partitions up to `last_examined` that it is preferred for.
     leads_all_preferred: bool,
 }
 
@@ -288,6 +288,7 @@ pub struct Controller {
     observing_since: Instant,
     /// Time of the last review.
     reviewed_at: Instant,
+    /// What the controller has observed of each node: its heartbeats, fencings and fitness.
     watches: SortedMap<NodeId, Watch>,
     /// Commands in progress.
     pending_commands: SortedMap<Subject, PendingCommand>,
@@ -295,9 +296,11 @@ pub struct Controller {
     recent_fencings: VecDeque<Instant>,
     /// Whether the circuit breaker is open.
     is_braking: bool,
-    /// Node whose leaderships are being examined.
+    /// The examination of a node's leaderships that the last review has interrupted, if any.
     rebalance: Option<LeaderRebalance>,
+    /// State of the search for repairs, and of the reassignments that carry out repairs and plans.
     moves: MoverState,
+    /// What the nodes have reported about their disks.
     disks: Disks,
 }
 
@@ -410,7 +413,7 @@ impl Controller {
         }
     }
 
-    /// Postpones the repetition of commands that are still in the log, before a review.
+    /// Postpones the retries of commands that are in the log but not applied yet. Call it before a review.
     ///
     /// To append them again would not help. It would make the log grow faster than slow disks can write it.
     pub(crate) fn postpone_retries(&mut self, now: Instant, applied: LogIndex) {
@@ -448,7 +451,7 @@ impl Controller {
         self.reconcile_partitions(now, metadata, observation);
         commands.extend(self.submit_plan(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
-        // Drops each command whose subject has one in progress, and records the others as in progress.
+        // Drop each command whose subject already has a command in progress, and record the others as in progress.
         commands.retain(|command| self.track_command(now, command));
         Review { commands, is_braking: self.is_braking }
     }
@@ -461,6 +464,7 @@ impl Controller {
         self.watches.retain(|node, watch| metadata.node(*node).is_some() || watch.has_recent_heartbeat(now));
     }
 
+    /// Returns the commands that register, fence, unfence and remove nodes, as far as the circuit breaker allows.
     fn reconcile_nodes(
         &mut self,
         now: Instant,
@@ -490,7 +494,7 @@ impl Controller {
 
     /// Opens or closes the circuit breaker, and returns how many of the `suspects`, which seem gone, may be fenced now.
     ///
-    /// If there are many, it is one per heartbeat interval, and only after the previous command was answered or has
+    /// While the breaker is open, one node is fenced per heartbeat interval, and only after the previous command was answered or has
     /// timed out. Otherwise a leader without a majority could collect many proposals, which might all be committed
     /// later.
     fn update_circuit_breaker(&mut self, now: Instant, metadata: &Metadata, suspects: &[NodeId]) -> usize {
@@ -516,7 +520,7 @@ impl Controller {
         let has_waited = last_fencing
             .is_none_or(|fenced_at| now.saturating_since(*fenced_at) >= self.settings.beat_interval);
         let may_fence_one = has_waited && !is_in_progress;
-        usize::from(may_fence_one)
+        if may_fence_one { 1 } else { 0 }
     }
 
     /// Records a command as in progress. Returns false if there is one for the same subject already.

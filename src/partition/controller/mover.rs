@@ -6,8 +6,8 @@
 //! - One that waits for an inactive or full node counts against no limit, so it holds up no other.
 //! - It is canceled if a copy would fill its node, or has not grown for [`plan_patience`](super::Settings::plan_patience).
 //!   That also holds for one that an operator has started directly.
-//! - A plan skips such a change. It also skips those that are still blocked that long after all others are done.
-//! - A plan leaves a partition to the repairs once one has begun, and skips a change that they would undo.
+//! - A plan skips a change whose reassignment was canceled. It skips its blocked changes `plan_patience` after all others are done.
+//! - A plan leaves a partition alone once a repair of it has begun, and skips a change that the repairs would undo.
 //! - A partition loses replicas only after those that stay have responded.
 
 use std::collections::BTreeSet;
@@ -31,11 +31,13 @@ const DAMAGE_TIMEOUT_HEARTBEATS: u32 = 5;
 const LISTED_MAX: usize = 100;
 
 impl Controller {
+    /// Returns the commands that start and cancel reassignments, and finish a plan.
     pub(super) fn move_replicas(&mut self, now: Instant, metadata: &Metadata) -> Vec<Command> {
         self.moves.follow_plan(metadata);
         if now < self.moves.next_check_at {
             return Vec::new();
         }
+        // A plan is ignored while parts of it have yet to be submitted.
         let plan = metadata.plan().filter(|plan| plan.is_complete || plan.is_cancelled);
         let reassigning: Vec<_> = metadata.reassigning().take(QUERIED_MAX).collect();
         self.disks.track_copies(now, &reassigning, metadata);
@@ -43,7 +45,7 @@ impl Controller {
             self.disks.clear_reports();
             return Vec::new();
         }
-        // The cost of this grows with the number of changes, so once per heartbeat interval is enough.
+        // The rest of this function takes time for each change, so it runs only once per heartbeat interval.
         self.moves.next_check_at = now + self.settings.beat_interval;
         if let Some(plan) = plan
             && plan.is_cancelled
@@ -98,6 +100,7 @@ impl Controller {
                 self.disks.would_fill(*node) || stalled_since + timeout <= self.moves.metadata_current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
+            // If the whole reassignment cannot be canceled safely, only the failed copy is dropped from it.
             let cancel = cancel_command(*id, metadata).or_else(|| drop_target_command(*id, target, metadata));
             let Some(cancel) = cancel else { continue };
             if let Some(source) = partition.leader
@@ -145,7 +148,10 @@ impl Controller {
         metadata: &'a Metadata,
     ) -> impl Iterator<Item = &'a Change> {
         let comparison = self.moves.goal.compare(metadata);
-        let changes = plan.map(|plan| self.moves.current_part(plan)).unwrap_or_default();
+        let changes = match plan {
+            Some(plan) => self.moves.current_part(plan),
+            None => &[],
+        };
         changes
             .iter()
             .filter(move |change| !self.moves.skips(change.partition) && !comparison.is_outdated(change))
@@ -231,7 +237,8 @@ impl Controller {
         let has_pending_partition_command =
             self.pending_commands.keys().any(|subject| matches!(subject, Subject::Partition(_)));
         if has_pending_partition_command {
-            // A reassignment that was proposed before may still be committed. Start again, so that it is canceled, too.
+            // A reassignment that was proposed earlier may still be committed. Go through the plan again from its first
+            // change, so that such a reassignment is canceled, too.
             self.moves.finished_change_count = 0;
             return Vec::new();
         }

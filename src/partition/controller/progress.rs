@@ -26,7 +26,7 @@ pub(super) struct MoverState {
     pub(super) last_plan: Option<PlanId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
-    /// Partition at which the comparison continues.
+    /// Partition at which the comparison of partitions with their topics continues. `None` starts at the first.
     pub(super) next_to_compare: Option<PartitionId>,
     /// Where the search runs, and its state.
     pub(super) search: SearchState,
@@ -34,7 +34,9 @@ pub(super) struct MoverState {
     pub(super) next_search_at: Instant,
     /// The changes of the last search that are not done yet.
     pub(super) repairs: SortedMap<PartitionId, Change>,
+    /// The evacuation plan that this controller is submitting in parts, if any.
     pub(super) draft: Option<PlanDraft>,
+    /// The incomplete plan of another submitter, if any. It is canceled if it stops growing.
     pub(super) foreign_plan: Option<ForeignPlan>,
     /// How far the metadata lags behind the log, if it does.
     lag: Option<Lag>,
@@ -71,7 +73,7 @@ struct FollowedPlan {
 /// Committed entries that the controller's node has yet to apply.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Lag {
-    /// The metadata has all that was committed at this time.
+    /// The metadata reflects all entries that were committed at this time.
     current_at: Instant,
     /// Becomes `current_at` once `next_commit` is applied.
     next_current_at: Instant,
@@ -93,6 +95,7 @@ impl MoverState {
         self.lag = match self.lag {
             _ if commit <= applied => None,
             Some(lag) if applied < lag.next_commit => Some(lag),
+            // The node has applied what was committed at `next_current_at`. The present commit index is the next milestone.
             Some(lag) => {
                 Some(Lag { current_at: lag.next_current_at, next_current_at: now, next_commit: commit })
             }

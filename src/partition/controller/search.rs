@@ -121,7 +121,8 @@ fn planned_targets<'a>(
     plan.changes.iter().filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
 }
 
-/// Returns the planner's input: the partitions that differ, and the nodes with all other replicas as their burden.
+/// Returns the planner's input: the nodes, and the partitions that need a repair. The replicas of all other partitions count
+/// as the [burden](PlanNode::burden) of their nodes.
 ///
 /// A move completes only when all its replicas are in sync. So a partition also leaves its stuck replicas, unless it merely
 /// spans too few racks.
@@ -164,6 +165,7 @@ fn plan_safe_changes(
     metadata: &Metadata,
     admit: &mut dyn FnMut(PartitionId, NodeId) -> bool,
 ) -> Vec<Change> {
+    // The planner fails only on invalid input, such as a weight of 0. It then proposes nothing.
     let changes = planner::repair(nodes, placements, admit).unwrap_or_default();
     let mut targets: SortedMap<_, _> =
         changes.into_iter().map(|change| (change.partition, change.to)).collect();

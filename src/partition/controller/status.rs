@@ -13,6 +13,7 @@ use crate::partition::planner::steps::{self, ChangeProgress};
 pub(super) enum Status {
     /// It is done, or another command has reassigned the partition.
     Finished,
+    /// Its reassignment is in progress, and nothing blocks it.
     UnderWay,
     /// Its next reassignment waits for the reports of its nodes.
     AwaitingReports,

@@ -35,7 +35,9 @@ impl HeartbeatSender {
 /// Identifies a process by its disk and its start.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Process {
+    /// Identity of the disk.
     pub token: Token,
+    /// Identity of the start of the process. Later starts with the same disk have higher IDs.
     pub boot: BootId,
 }
 
@@ -75,9 +77,12 @@ pub(super) struct Watch {
     pub last_fenced_at: Option<Instant>,
     /// Whether the node leads all partitions that it is preferred for.
     pub leads_all_preferred: bool,
+    /// The node's last report on how well it would serve as a partition leader.
     pub fitness: Speed,
     pub unfit_periods: UnfitPeriods,
+    /// Time at which this controller first saw the node fenced, or `None` unless it is fenced.
     fenced_since: Option<Instant>,
+    /// Time at which this controller first saw the node active, or `None` unless it is active.
     active_since: Option<Instant>,
 }
 
@@ -135,7 +140,8 @@ impl Watch {
 
     /// Reclassifies the heartbeats that arrived before the current process was registered.
     ///
-    /// This must precede its next heartbeat, which its earlier claim would otherwise overwrite.
+    /// This must run before the next heartbeat of that process is stored. Otherwise its older heartbeat in `claimant` would
+    /// later overwrite the newer one.
     fn reclassify_senders(&mut self, record: &NodeRecord) {
         let registered = Process::of_record(record);
         if self.registered_sender.as_ref().is_some_and(|sender| sender.process() != registered) {
@@ -164,6 +170,7 @@ impl Watch {
             self.last_fenced_at.map_or(Duration::ZERO, |fenced_at| now.saturating_since(fenced_at));
         // A half-life of zero disables the decay.
         let halvings = time_since_fencing.as_nanos().checked_div(half_life.as_nanos()).unwrap_or(0);
+        // After 32 or more halvings the shift overflows, and nothing is left.
         self.flaps.checked_shr(saturating_u32(halvings)).unwrap_or(0)
     }
 

@@ -63,15 +63,17 @@ pub struct Read {
 pub struct Logs<T> {
     #[serde(rename = "all")]
     by_partition: SortedMap<PartitionId, Log<T>>,
+    /// State of the disk space at startup.
     #[serde(skip)]
     room: Room,
     /// Bytes that Raft entries may take on a full disk, if the store knows that.
     #[serde(skip)]
     pub(crate) space_for_entries: Option<u64>,
-    /// Summaries that stand for the batches, if the disk does not list them.
+    /// Summaries of the logs, if the store has loaded those instead of the batches. With `None`, [`Logs::stored`] computes them
+    /// from the batches.
     #[serde(skip)]
     summaries: Option<Summaries>,
-    /// Description of damaged records that the disk has found at the start.
+    /// Description of the damaged records that the store has found at startup, if any.
     #[serde(skip)]
     damage: Option<String>,
 }
@@ -128,6 +130,7 @@ impl<T> Logs<T> {
         log.batches.push_back(entry);
     }
 
+    /// Applies any change. `store_records` converts the records of an append into what the log holds for them.
     fn apply_with(&mut self, change: &Change, store_records: impl Fn(&Bytes) -> T) {
         match &change.what {
             What::Append(batch) => {
@@ -237,7 +240,7 @@ impl<T> Logs<T> {
         Logs { room, ..self }
     }
 
-    /// Returns the description of damaged records that the disk has found at the start.
+    /// Returns the description of the damaged records that the store has found at startup.
     #[must_use]
     #[doc(hidden)]
     pub fn damage(&self) -> Option<&str> {
@@ -323,6 +326,7 @@ impl<T> Log<T> {
 
     fn truncate(&mut self, end: Offset, mut on_removed: impl FnMut(Entry<T>)) {
         while let Some(mut last_batch) = self.batches.pop_back_if(|batch| batch.end() > end) {
+            // A batch that spans the new end stays, with fewer records.
             if last_batch.first < end {
                 last_batch.count =
                     u32::try_from(end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
@@ -401,7 +405,8 @@ impl<T> Logs<T> {
         log.start = offsets.start;
         log.end = offsets.end;
         log.high_watermark = high_watermark;
-        log.drop_trimmed(drop);
+        let ignore_removed = |_| {};
+        log.drop_trimmed(ignore_removed);
     }
 }
 
@@ -419,7 +424,8 @@ impl<T> Log<T> {
 
 #[cfg(feature = "storage")]
 impl Log<()> {
-    /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
+    /// Inserts a batch like [`Log::place`]. If it overlaps a placeholder for lost records, only the offsets of the placeholder
+    /// before and after the batch remain.
     pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
         let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
         if let Some(placeholder) = self.batches.get(position).cloned()

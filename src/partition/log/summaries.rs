@@ -31,7 +31,8 @@ impl Summaries {
 
     /// Adds a batch, unless a run contains it already.
     pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
-        self.add_with_watermark(partition, entry, Offset::default());
+        let unknown_high_watermark = Offset::default();
+        self.add_with_watermark(partition, entry, unknown_high_watermark);
     }
 
     /// Works as [`add`](Summaries::add), with a high watermark that may have been set before the run of the batch began.
@@ -49,7 +50,9 @@ impl Summaries {
         let can_merge =
             |previous_run: &Stored| !entry.is_placeholder() && as_placeholder(previous_run).is_none();
         match runs[..position].last() {
+            // The run contains the batch already.
             Some(previous_run) if entry.first < previous_run.end => return,
+            // The batch extends the run.
             Some(previous_run) if entry.first == previous_run.end && can_merge(previous_run) => position -= 1,
             Some(_) | None => runs.insert(position, Stored::new(partition, entry.first, Offset::default())),
         }
@@ -130,7 +133,7 @@ fn carve_placeholder<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
     runs.splice(position..=position, lost_records.around(entry).map(to_run));
 }
 
-/// Returns the placeholder that a run consists of, if it does.
+/// Returns the run as a placeholder for lost records, or `None` if it has real batches.
 fn as_placeholder(run: &Stored) -> Option<Entry<()>> {
     let has_payload = run.chunks.bytes() > 0;
     let has_timestamp = run.chunks.last_timestamp() != WallSeconds::default();

@@ -84,7 +84,8 @@ pub enum Command {
     CreateTopic {
         /// Configuration of the topic.
         spec: TopicSpec,
-        /// Replicas of each partition, the preferred leader first. A majority must be active, and all below feature level 7.
+        /// Replicas of each partition, the preferred leader first. A majority of them must be on active nodes. Below feature
+        /// level 7, all of them must be.
         assignments: Vec<Vec<NodeId>>,
     },
     /// Deletes a topic.
@@ -210,7 +211,7 @@ impl Registration {
             is_durable: true,
             weight: 1,
             rack: None,
-            features: 1,
+            features: super::FEATURE_LEVEL_FIRST,
         }
     }
 }

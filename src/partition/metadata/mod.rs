@@ -134,11 +134,11 @@ pub struct Metadata {
 struct State {
     feature_level: u16,
     nodes: SortedMap<NodeId, NodeRecord>,
-    /// Shared with copies that wait to be serialized, so that a copy is cheap.
+    /// Each topic is in an `Arc`, so that a [`Shared`] copy is cheap.
     topics: SortedMap<TopicId, Arc<Topic>>,
     /// ID of each topic, by name.
     names: SortedMap<String, TopicId>,
-    /// Shared for the same reason.
+    /// The plan in progress, if any. It is in an `Arc` for the same reason.
     plan: Option<Arc<ActivePlan>>,
     /// Latest plan, even if it has ended. So a repeated first part of that plan does not start it again.
     last_plan: Option<PlanId>,
@@ -264,7 +264,7 @@ impl Metadata {
         }
     }
 
-    /// Returns a copy that shares the large parts.
+    /// Returns a copy that shares the topics and the plan. It omits the index of names, which can be rebuilt from the topics.
     pub(crate) fn share(&self) -> Shared {
         let State { feature_level, nodes, topics, names: _, plan, last_plan } = &self.state;
         Shared(State {
@@ -335,10 +335,10 @@ impl Metadata {
         self.partition_count
     }
 
-    /// Returns how many partitions the last command has examined or changed, at most. `partition_count_before` is the number of partitions
-    /// before it.
+    /// Returns an upper bound on the number of partitions that the last command has examined or changed. `partition_count_before`
+    /// is the number of partitions before that command.
     ///
-    /// The length of a command does not show that: the shortest ones examine all partitions of a node or a topic.
+    /// The encoded size of a command does not show its cost: the shortest ones examine all partitions of a node or a topic.
     pub(crate) fn examined_partition_count(
         &self,
         result: &Result<Outcome, Refusal>,

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A node can register again only while it is fenced, so two processes with one id cannot take part at the same time.
-//! The id of a session is the log index of the registration. So no two sessions have the same id, not even after the
+//! The id of a session, its *node epoch*, is the log index of the registration. So no two sessions have the same id, not even after the
 //! node was removed.
 
 use super::command::Registration;
@@ -124,7 +124,8 @@ impl Metadata {
             NodeState::ShuttingDown => return Err(Refusal::NodeIsNotFenced(node)),
             NodeState::Fenced => {}
         }
-        if applied.value() < epoch.value() {
+        let has_applied_registration = applied.value() >= epoch.value();
+        if !has_applied_registration {
             return Err(Refusal::NodeIsBehind { node, applied, registered: epoch });
         }
         record.check_version(node, expected_version)?;
@@ -215,7 +216,7 @@ impl Metadata {
         Ok(Outcome::Changed)
     }
 
-    /// Returns the record of a node if it is in this session.
+    /// Returns the record of a node if it is registered with this node epoch.
     fn record_at_epoch(&mut self, node: NodeId, epoch: NodeEpoch) -> Result<&mut NodeRecord, Refusal> {
         let record = self.state.nodes.get_mut(&node).ok_or(Refusal::NodeUnknown(node))?;
         if record.epoch != epoch {

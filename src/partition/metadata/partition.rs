@@ -18,7 +18,7 @@ use super::Recovery;
 use crate::base::id::{LeaderEpoch, NodeId, PartitionEpoch};
 use crate::base::sorted_map::SortedMap;
 
-/// Highest valid epoch. No log is long enough to reach a higher one, so a record that has one is not from this cluster.
+/// Highest valid epoch. No log is long enough to reach a higher one, so a partition that has one is not from this cluster.
 const EPOCH_MAX: u64 = u64::MAX / 2;
 
 /// The state of a partition in the metadata: its replicas, ISR, leader and epochs.
@@ -89,11 +89,19 @@ pub enum Why {
     Unclean,
 }
 
-/// The input of [`Partition::complete_change`] from outside of the record.
+/// What [`Partition::complete_change`] needs to know of the topic and the nodes.
 pub(super) struct TopicRules<'a> {
     pub(super) min_in_sync: u16,
     pub(super) recovery: Recovery,
     pub(super) is_active: &'a dyn Fn(NodeId) -> bool,
+}
+
+/// Whether a change of a partition has elected a leader that may lack acknowledged records.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum ElectionSafety {
+    /// The leader is unchanged, has every committed record, or there is none.
+    Clean,
+    Unclean,
 }
 
 impl Partition {
@@ -159,8 +167,9 @@ impl Partition {
 
     /// Returns whether the ISR is so large that no replica outside of it stays eligible.
     ///
-    /// This counts all replicas, as every release does. An ISR below that size meets [`min_in_sync`](Partition::min_in_sync) only
-    /// if no replica is eligible, so no eligible replica misses a commit.
+    /// Unlike [`min_in_sync`](Partition::min_in_sync), the threshold here counts replicas that are still being added, because all
+    /// releases must compute the same state. A smaller ISR can commit only if no replica is eligible, so no eligible replica
+    /// misses a commit.
     fn has_full_isr(&self, topic_min_in_sync: u16) -> bool {
         self.in_sync.len() >= usize::from(topic_min_in_sync).min(self.replicas.len())
     }
@@ -206,16 +215,16 @@ impl Partition {
         insert_sorted(&mut self.doubted, node);
     }
 
-    /// Completes a change of the record `previous`. Returns whether a new leader may lack acknowledged records.
+    /// Completes a change of this partition, whose state before the change is `previous`.
     pub(super) fn complete_change(
         &mut self,
         previous: &Partition,
         rules: &TopicRules<'_>,
         cause: Why,
-    ) -> bool {
+    ) -> ElectionSafety {
         self.complete_reassignment();
         self.update_eligible(previous, rules);
-        let is_unclean_election = self.elect(rules);
+        let election_safety = self.elect(rules);
         if self.has_full_isr(rules.min_in_sync) {
             self.clear_eligible();
         }
@@ -227,7 +236,7 @@ impl Partition {
             self.leader_epoch = self.leader_epoch.next();
         }
         self.epoch = self.epoch.next();
-        is_unclean_election
+        election_safety
     }
 
     fn complete_reassignment(&mut self) {
@@ -264,39 +273,39 @@ impl Partition {
     }
 
     /// Elects a leader if the current one cannot lead. Only a topic with [`Recovery::Unclean`] elects a replica that is
-    /// not eligible. Returns whether the election was unclean.
-    fn elect(&mut self, rules: &TopicRules<'_>) -> bool {
+    /// not eligible.
+    fn elect(&mut self, rules: &TopicRules<'_>) -> ElectionSafety {
         let can_lead = |node: &NodeId| (rules.is_active)(*node);
         let is_active_isr_member = |node: &&NodeId| self.in_sync.contains(*node) && can_lead(node);
         if self.leader.as_ref().is_some_and(|leader| is_active_isr_member(&leader)) {
-            return false;
+            return ElectionSafety::Clean;
         }
         self.leader = self.replicas.iter().find(is_active_isr_member).copied();
         if self.leader.is_some() || !self.in_sync.is_empty() {
-            return false;
+            return ElectionSafety::Clean;
         }
         let is_active_and_eligible = |node: &&NodeId| self.eligible.contains(*node) && can_lead(node);
         if let Some(node) = self.replicas.iter().find(is_active_and_eligible).copied() {
             self.make_sole_leader(node);
-            return false;
+            return ElectionSafety::Clean;
         }
         if rules.recovery != Recovery::Unclean || !self.eligible.is_empty() {
-            return false;
+            return ElectionSafety::Clean;
         }
         // A doubted replica was eligible before, so it probably has the most records. One that is still being added has the
         // fewest.
         let adding: Vec<NodeId> = self.adding().collect();
-        let rank = |node: &&NodeId| {
-            let was_eligible = self.doubted.contains(*node);
+        let risk = |node: &&NodeId| {
+            let was_never_eligible = !self.doubted.contains(*node);
             let is_being_added = adding.contains(*node);
-            (!was_eligible, is_being_added)
+            (was_never_eligible, is_being_added)
         };
-        let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(rank).copied() else {
-            return false;
+        let Some(node) = self.replicas.iter().filter(|node| can_lead(node)).min_by_key(risk).copied() else {
+            return ElectionSafety::Clean;
         };
         self.make_sole_leader(node);
         self.is_recovering = true;
-        true
+        ElectionSafety::Unclean
     }
 
     /// Makes `node` the leader, and the only replica in sync.
@@ -307,7 +316,7 @@ impl Partition {
         self.doubted.retain(|listed_node| *listed_node != node);
     }
 
-    /// Checks the invariants of the record. Returns a description of the first violation, if any.
+    /// Checks the invariants of the partition. Returns a description of the first violation, if any.
     pub(super) fn check(
         &self,
         min_in_sync: u16,

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::limits::PARTITIONS_ACCEPTED;
-use super::partition::TopicRules;
+use super::partition::{ElectionSafety, TopicRules};
 use super::{Alteration, Command, Delta, Election, Metadata, Outcome, Partition, Reassignment, Refusal, Why};
 use crate::base::effort;
 use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::base::primitives::{to_u64, to_usize};
 
 impl Metadata {
-    /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.
+    /// Changes the state of a partition, and updates everything that depends on it. The caller has checked the change.
     pub(super) fn change_partition(
         &mut self,
         id: PartitionId,
@@ -35,7 +35,7 @@ impl Metadata {
         let Some(partition) = topic.partitions.get_mut(number) else { return };
         let previous = partition.clone();
         edit(partition);
-        let is_unclean_election = partition.complete_change(&previous, &rules, cause);
+        let election_safety = partition.complete_change(&previous, &rules, cause);
         for node in previous.replicas.iter().filter(|node| !partition.replicas.contains(node)) {
             if let Some(partitions) = partitions_by_node.get_mut(node) {
                 partitions.remove(&id);
@@ -58,17 +58,17 @@ impl Metadata {
             None => leaderless.insert(id),
         };
         deltas.push(Delta::Partition(id));
-        if is_unclean_election {
+        if election_safety == ElectionSafety::Unclean {
             deltas.push(Delta::MayHaveLost(id));
         }
     }
 
-    /// Updates the eligible replicas and the leader of a partition after a change outside of its record.
+    /// Updates the eligible replicas and the leader of a partition after a change of its topic or of a node.
     pub(super) fn reevaluate_partition(&mut self, id: PartitionId, cause: Why) {
         self.change_partition(id, cause, |_| ());
     }
 
-    /// Returns a partition if its record has this epoch.
+    /// Returns a partition if it has this partition epoch.
     fn partition_at_epoch(&self, id: PartitionId, epoch: PartitionEpoch) -> Result<&Partition, Refusal> {
         let partition = self.partition(id).ok_or(Refusal::PartitionUnknown(id))?;
         if partition.epoch != epoch {
@@ -118,6 +118,7 @@ impl Metadata {
         };
         let partition = self.partition_at_epoch(id, epoch)?;
         let Some(reassignment) = partition.reassignment.as_deref() else { return Ok(()) };
+        // A cancellation keeps only the original replicas. A new reassignment keeps those and its own target.
         let target = if let Command::StartReassignment { target, .. } = command { &target[..] } else { &[] };
         let remaining_replicas: Vec<NodeId> = target.iter().chain(&reassignment.original).copied().collect();
         let min_in_sync = self.topic(id.topic).map_or(1, |topic| topic.spec.min_in_sync);
@@ -130,6 +131,7 @@ impl Metadata {
         Outcome::Each(alterations.iter().map(|alteration| self.alter(alteration)).collect())
     }
 
+    /// Applies an ISR change that the leader of the partition has proposed.
     pub(super) fn alter(&mut self, alteration: &Alteration) -> Result<Outcome, Refusal> {
         effort::spend(1);
         let Alteration { partition: id, leader, node_epoch, leader_epoch, epoch, .. } = *alteration;
@@ -257,7 +259,9 @@ impl Metadata {
             partition.replicas = replicas;
             let is_same_set =
                 target.len() == original.len() && target.iter().all(|node| original.contains(node));
-            partition.reassignment = (!is_same_set).then(|| Box::new(Reassignment { original, target }));
+            // A new order of the same replicas takes effect at once.
+            partition.reassignment =
+                if is_same_set { None } else { Some(Box::new(Reassignment { original, target })) };
         });
         Ok(Outcome::Changed)
     }

@@ -119,8 +119,8 @@ impl Metadata {
         for number in 0..partition_count {
             let partition_id = PartitionId { topic: id, number };
             if has_min_in_sync_changed || self.leaderless.contains(&partition_id) {
-                // Eligible replicas stay eligible while too few are in sync, also by the new minimum: nothing was
-                // committed without them. (KIP-966 removes them, since there the minimum is not in the log.)
+                // While the ISR is below the new minimum, eligible replicas stay eligible, because nothing was committed
+                // without them. (KIP-966 clears them instead, since in Kafka the minimum is not in the metadata log.)
                 self.reevaluate_partition(partition_id, Why::Configured);
             }
         }

@@ -1,6 +1,6 @@
 //! The data that the planner works on: nodes, racks and partitions as numbers from 0, by ascending ID.
 //!
-//! Each partition has a row of slots, one for each replica that it can have. A slot contains a node, or is empty. Slots
+//! The *board* is a table in which each partition has a *row* of *slots*, one for each replica that it can have. A slot contains a node, or is empty. Slots
 //! of nodes that only [keep](PlanNodeState::Keeps) their replicas are not moved by the later steps of the planner; all
 //! others may change.
 
@@ -30,8 +30,10 @@ pub(super) fn fixed_point_ratio(dividend: impl Into<u128>, divisor: impl Into<u1
 /// A node, as the planner sees it.
 pub(super) struct NodeEntry {
     pub(super) id: NodeId,
+    /// Hash of its ID, which breaks ties.
     pub(super) hash: u64,
     pub(super) weight: u32,
+    /// Index in [`Board::racks`].
     pub(super) rack: usize,
     pub(super) state: PlanNodeState,
     /// Maximum number of replicas on the node.
@@ -42,6 +44,7 @@ pub(super) struct NodeEntry {
 
 /// The nodes of one failure domain. The last `Rack` is a pseudo-rack: it contains all nodes without a rack.
 pub(super) struct Rack {
+    /// Hash of its name, which breaks ties.
     pub(super) hash: u64,
     /// Nodes that take replicas.
     pub(super) recipients: Vec<u32>,
@@ -59,7 +62,7 @@ pub(super) struct Row {
     pub(super) topic: u32,
     pub(super) slots_start: u32,
     pub(super) slots_end: u32,
-    /// Current replicas: a range of `Board::initial_replicas`.
+    /// Its replicas before the plan: a range of `Board::initial_replicas`.
     initial_start: u32,
     initial_end: u32,
     /// Maximum number of its replicas in one rack.
@@ -78,7 +81,7 @@ impl Row {
         self.slots_end - self.slots_start
     }
 
-    /// Returns the indexes of its current replicas in `Board::initial_replicas`.
+    /// Returns the indexes of its replicas before the plan in `Board::initial_replicas`.
     fn initial_range(&self) -> Range<usize> {
         to_usize(self.initial_start)..to_usize(self.initial_end)
     }
@@ -94,7 +97,9 @@ pub(super) struct DroppedReplica {
 pub(super) struct Board<'a> {
     pub(super) node_entries: Vec<NodeEntry>,
     pub(super) racks: Vec<Rack>,
+    /// One row for each partition, in ascending order of ID.
     pub(super) rows: Vec<Row>,
+    /// The slots of all rows. Each holds an index in `node_entries`, or [`NO_NODE`].
     pub(super) slots: Vec<u32>,
     /// Number of slots of each node.
     pub(super) load: Vec<u64>,
@@ -102,9 +107,9 @@ pub(super) struct Board<'a> {
     pub(super) vacancy_count: u64,
     /// Replicas that were dropped although another one could have been dropped instead, in ascending order of row.
     pub(super) dropped_by_choice: Vec<DroppedReplica>,
-    /// Current replicas of all rows, with `NO_NODE` for nodes that are not known.
+    /// The replicas of all rows before the plan, with `NO_NODE` for nodes that are not known.
     initial_replicas: Vec<u32>,
-    /// Number of current replicas that each node has not dropped, used to choose the node that drops one.
+    /// Number of replicas on each node before the plan, less those dropped so far. The fullest node drops a surplus replica.
     initial_load: Vec<u64>,
     /// Rack of each node. This list and `accepts_replicas` are separate because they are read most often.
     rack_of: Vec<usize>,
@@ -142,7 +147,7 @@ impl<'a> Board<'a> {
         Ok(board)
     }
 
-    /// Reads the current replicas of all partitions.
+    /// Creates a row for each partition, with its replicas before the plan. `create_slots` sets its slots and shortfall.
     fn read_initial_replicas(&mut self, placement_order: &[usize]) -> Result<(), PlanError> {
         let node_index = NodeIndex::new(&self.node_entries);
         let mut rack_cap_by_factor = SortedMap::new();
@@ -241,7 +246,8 @@ impl<'a> Board<'a> {
             let candidates = slots.iter().copied().filter(|node| has_surplus || exceeds_rack_cap(*node));
             let dropped_node = candidates.max_by(|a, b| {
                 let by_rack_excess = exceeds_rack_cap(*a).cmp(&exceeds_rack_cap(*b));
-                let by_unavailability = (!self.accepts_replicas(*a)).cmp(&!self.accepts_replicas(*b));
+                let is_unavailable = |node: u32| !self.accepts_replicas(node);
+                let by_unavailability = is_unavailable(*a).cmp(&is_unavailable(*b));
                 by_rack_excess.then(by_unavailability).then_with(|| self.compare_load(row, *a, *b))
             });
             let Some(dropped_node) = dropped_node else { return };
@@ -255,7 +261,7 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Compares two nodes by their current replicas relative to their weight. Of equal nodes, the one with the lower
+    /// Compares two nodes by their `initial_load` relative to their weight. Of equal nodes, the one with the lower
     /// score for the row is greater.
     fn compare_load(&self, row: &Row, a: u32, b: u32) -> Ordering {
         // Multiplying by the weight of the other node compares `load / weight` without a division.
@@ -343,7 +349,7 @@ impl<'a> Board<'a> {
         self.dropped_by_choice.binary_search_by_key(&row_index, |replica| replica.row_index).is_ok()
     }
 
-    /// Restores the current order in rows with a dropped replica that is back on its node: such a row has not changed.
+    /// Restores the initial order in rows with a dropped replica that is back on its node: such a row has not changed.
     pub(super) fn restore_order(&mut self) {
         for DroppedReplica { row_index, node } in core::mem::take(&mut self.dropped_by_choice) {
             let row = &self.rows[row_index];
@@ -381,7 +387,7 @@ impl<'a> Board<'a> {
         self.placements[row.placement_index].partition
     }
 
-    /// Returns the partitions that differ from their current state.
+    /// Returns the partitions whose replicas or preferred leader the plan changes.
     pub(super) fn changes(&self) -> Vec<Change> {
         let change_of = |row: &Row| {
             let planned_nodes = || self.slots_of(row).iter().copied().filter(|node| *node != NO_NODE);
@@ -447,6 +453,7 @@ fn index_nodes(nodes: &[PlanNode]) -> Result<(Vec<NodeEntry>, Vec<Rack>), PlanEr
             weight: node.weight,
             rack,
             state: node.standing,
+            // No capacity means no limit.
             capacity: node.capacity.map_or(u64::MAX, u64::from),
             burden: node.burden,
         });

@@ -33,6 +33,7 @@ pub(super) enum Step {
 /// A path that the search found: its last node, and the step by which each node was reached.
 pub(super) struct AugmentingPath {
     pub(super) end: u32,
+    /// Indexed by node. `None` for the start, and for nodes that the search did not reach.
     steps: Vec<Option<Step>>,
 }
 
@@ -58,7 +59,9 @@ impl AugmentingPath {
 /// State of a search: the nodes that were reached so far.
 pub(super) struct Frontier<'a> {
     quotas: &'a Quotas,
+    /// The step by which each node was reached, or `None` if it was not.
     steps: Vec<Option<Step>>,
+    /// Nodes that were reached, and have yet to be expanded.
     queue: VecDeque<u32>,
     /// The node above its quota at which the path begins, or `NO_NODE` if it begins at an empty slot.
     start: u32,
@@ -92,6 +95,7 @@ impl Frontier<'_> {
         for (other_node, (quota, floor)) in (0..).zip(quotas.quota.iter().zip(&quotas.floor)) {
             if quota > floor && self.is_unreached(other_node) {
                 self.reach(other_node, Step::Round { rounded_up: rounded_up_node });
+                // Rounding costs no move, so this node is expanded before those that moves have reached.
                 self.queue.push_front(other_node);
             }
         }
@@ -177,7 +181,7 @@ pub(super) fn place_by_chains(board: &mut Board<'_>, quotas: &mut Quotas, unplac
         }
     }
     // Rows with a dropped replica go first: it may be put back on its node, and copying another one instead is useless.
-    unfilled_vacancies.sort_by_key(|vacancy| !board.has_dropped(vacancy.row));
+    unfilled_vacancies.sort_by_key(|vacancy| Reverse(board.has_dropped(vacancy.row)));
     for Vacancy { row, slot } in unfilled_vacancies {
         if let Some(node) = fallback_node(board, quotas, row) {
             board.put(slot, node);
@@ -223,6 +227,7 @@ fn find_replica_path(
         let slots = board.slots_of(&board.rows[row]);
         for (rack, unreached_nodes) in unreached_by_rack.borrow_mut().iter_mut().enumerate() {
             if !unreached_nodes.is_empty() && board.rack_has_capacity(&board.rows[row], rack, from) {
+                // Only the nodes that have a replica of this row already stay unreached.
                 unreached_nodes.retain(|node| {
                     let has_replica = slots.contains(node);
                     if !has_replica {
@@ -246,7 +251,10 @@ fn find_replica_path(
         PathStart::VacancyInRow(row) => {
             search(quotas, NO_NODE, |frontier| reach_by_moving(row, NO_NODE, frontier), expand)
         }
-        PathStart::OverloadedNode(node) => search(quotas, node, |_| (), expand),
+        PathStart::OverloadedNode(node) => {
+            let no_seed = |_: &mut Frontier<'_>| ();
+            search(quotas, node, no_seed, expand)
+        }
     }
 }
 

@@ -25,6 +25,7 @@ struct Arc {
     from: usize,
     to: usize,
     cost: i64,
+    /// `None` for an arc that neither adds nor removes a replica.
     effect: Option<Effect>,
 }
 
@@ -39,6 +40,7 @@ struct Effect {
 
 /// Improves the plan as long as possible. Returns whether it is proven that no plan is better.
 pub(super) fn improve(board: &mut Board<'_>, quotas: &mut Quotas) -> bool {
+    // One vertex for each node, one sink, and for each row one vertex plus one per rack.
     let vertex_count = board.node_entries.len() + 1 + board.rows.len() * (1 + board.racks.len());
     let mut relaxation_count = 0_usize;
     loop {
@@ -139,7 +141,8 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
                 arcs.push(Arc { from: rack_vertex, to: row_vertex, cost, effect: None });
             }
             for node in recipients {
-                let move_cost = i64::from(!board.had_replica(row, *node));
+                let needs_copy = !board.had_replica(row, *node);
+                let move_cost = i64::from(needs_copy);
                 let has_replica = slots.contains(node);
                 let effect = Some(Effect { row: row_index, node: *node, is_addition: !has_replica });
                 arcs.push(if has_replica {

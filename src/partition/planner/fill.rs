@@ -172,6 +172,7 @@ impl NodesBelowQuota {
         let missing_count = quotas.missing(node);
         let deficit = fixed_point_ratio(missing_count, quotas.quota[to_usize(node)].max(1));
         let deficit = u64::try_from(deficit).expect("at most one");
+        // The hash changes with each replica that the node gets, so ties do not always go to the same node.
         let tie_breaker = hash::score(board.node_entries[to_usize(node)].hash, hash::place(missing_count));
         Candidate { deficit, tie_breaker, node }
     }
@@ -190,6 +191,7 @@ impl NodesBelowQuota {
             .or_else(|| self.choose_among(board, quotas, row, source_node, |_| true))
     }
 
+    /// Does the same as [`choose`](Self::choose), but only among the nodes for which `is_preferred` is true.
     fn choose_among(
         &mut self,
         board: &Board<'_>,
@@ -220,7 +222,7 @@ impl NodesBelowQuota {
         }
     }
 
-    /// Takes the first node of a rack that may take a replica of a row out of the queue.
+    /// Removes and returns the rack's best node that is preferred and has no replica of the row yet.
     fn pop(
         &mut self,
         board: &Board<'_>,
@@ -243,12 +245,15 @@ impl NodesBelowQuota {
     }
 }
 
-/// Number of replicas of one topic on each node.
+/// Number of replicas on each node, of the one topic whose empty slots are being filled.
 struct CurrentTopicCounts {
+    /// Index of the topic, or `None` before the first is selected.
     topic: Option<u32>,
+    /// Number of its replicas, by node.
     counts: Vec<u64>,
     /// Number of slots of the topic.
     total: u64,
+    /// Total weight of the nodes that take replicas.
     total_weight: u64,
 }
 
@@ -272,6 +277,7 @@ impl CurrentTopicCounts {
         self.total = 0;
         self.counts.fill(0);
         let is_same_topic = |other: &&Row| other.topic == topic;
+        // Go back to the first row of the topic.
         let first_row = row - board.rows[..row].iter().rev().take_while(is_same_topic).count();
         for topic_row in board.rows[first_row..].iter().take_while(is_same_topic) {
             self.total += u64::from(topic_row.slot_count());

@@ -172,6 +172,7 @@ fn balance_replicas(board: &mut board::Board<'_>) -> ReplicaBalance {
     chain::place_by_chains(board, &mut quotas, unplaced);
     let reaches_lower_bound =
         board.move_count() <= certificate::lower_bound(board, &quotas, required_moves) && quotas.are_met();
+    // `improve` changes the plan, and returns whether it has proven the result minimal.
     let is_minimal = if reaches_lower_bound { true } else { exact::improve(board, &mut quotas) };
     let moves_bound = certificate::lower_bound(board, &quotas, required_moves);
     board.restore_order();

@@ -18,7 +18,7 @@ use crate::base::id::NodeId;
 use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
-/// Current and intended amount of each node: replicas or leaderships.
+/// The current and the intended number of replicas, or of leaderships, on each node. All lists are indexed by node.
 pub(super) struct Quotas {
     /// Current amount.
     pub(super) amount: Vec<u64>,
@@ -67,7 +67,7 @@ struct Recipient {
     amount_max: u64,
     /// Current amount.
     amount: u64,
-    /// Number of its replicas that are not part of the plan, relative to its weight, in units of 2^-32.
+    /// Its replicas or leaderships outside the plan, divided by its weight, in units of 2^-32. The lowest is rounded up first.
     burden: u128,
     /// Hash that breaks ties.
     hash: u64,
@@ -88,7 +88,7 @@ impl Recipient {
     }
 }
 
-/// Computes the quotas of replicas. Nodes that only keep their replicas get no others.
+/// Computes the quotas of replicas. A node that takes no new replicas keeps its current load as its quota.
 pub(super) fn replicas(board: &Board<'_>) -> Quotas {
     let mut quotas = Quotas {
         amount: board.load.clone(),
@@ -152,10 +152,12 @@ pub(super) fn new_leaders(
     leadership_quotas(board, leadership_counts, |recipient| {
         let existing_count =
             existing_leaderships.get(&board.node_entries[to_usize(recipient.node)].id).copied().unwrap_or(0);
+        // With an amount of 0, no node is preferred for what it leads already, so the burden decides.
         Recipient { amount: 0, burden: fixed_point_ratio(existing_count, recipient.weight), ..recipient }
     })
 }
 
+/// Computes the quotas of leaderships. `adjust` can change the properties by which a node's share is rounded.
 fn leadership_quotas(
     board: &Board<'_>,
     leadership_counts: &[u64],
@@ -180,6 +182,7 @@ fn leadership_quotas(
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
 struct DistributionLimits {
+    /// Number of replicas to distribute: the slots that are not on unavailable nodes, as far as the racks can take them.
     total: u64,
     /// Number of partitions with replicas to distribute. A node can have at most one of each.
     row_count: u64,
@@ -222,6 +225,7 @@ impl DistributionLimits {
                 let usable_slots_max = movable_count.min(recipient_counts[rack]);
                 let unavailable_in_rack = unavailable_by_rack.entry(rack).or_insert(0_u32);
                 let capacity = board.cap_in(row, rack).saturating_sub(*unavailable_in_rack);
+                // What the rack could take of this row without this replica, minus what it can take with it: 0 or 1.
                 let lost_capacity =
                     usable_slots_max.min(capacity) - usable_slots_max.min(capacity.saturating_sub(1));
                 *unavailable_in_rack += 1;
@@ -264,6 +268,7 @@ fn shares(recipients: &[Recipient], total: u64) -> Vec<(Recipient, Share)> {
     let mut undistributed = u128::from(total);
     let mut total_weight = recipients.iter().map(|recipient| u128::from(recipient.weight)).sum();
     loop {
+        // `undistributed * weight / total_weight > amount_max`, without the division.
         let exceeds_max = |recipient: &Recipient| {
             undistributed * u128::from(recipient.weight) > u128::from(recipient.amount_max) * total_weight
         };

@@ -109,7 +109,9 @@ impl Schedule {
 #[derive(Debug)]
 pub(crate) enum ChangeProgress {
     Done,
+    /// A reassignment of the partition is in progress.
     UnderWay,
+    /// Another command has moved the partition to a node that the change does not mention.
     Stale,
     /// The target of its next reassignment.
     Next(Vec<NodeId>),
@@ -169,7 +171,9 @@ struct ReadyStep<'a> {
     target: Vec<NodeId>,
 }
 
-/// Selects the steps that start now. `admit` decides last, with the nodes that a step copies to.
+/// Selects the steps that start now.
+///
+/// For each step that the limits allow, `admit` gets the partition and the nodes that the step copies to, and can veto it.
 pub(crate) fn select(
     steps: Vec<Step<'_>>,
     limits: Limits,
@@ -184,6 +188,7 @@ pub(crate) fn select(
         if state.leader.is_some() && state.is_at_risk() {
             is_any_at_risk = true;
         }
+        // A step with a target has yet to start. One without is in progress, and only counts against the limits.
         if let Some(target) = target {
             ready_steps.push(ReadyStep { is_safe: !state.is_at_risk(), partition, state, target });
             continue;
@@ -241,6 +246,7 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
     let mut target = state.replicas.to_vec();
     let is_outgoing_and_out_of_sync =
         |node: &NodeId| !change.to.contains(node) && !state.in_sync.contains(node);
+    // All outgoing replicas that are out of sync are replaced in this step. If there are none, one replica is.
     let replaced_count =
         state.replicas.iter().filter(|node| is_outgoing_and_out_of_sync(node)).count().max(1);
     for _ in 0..replaced_count {
@@ -256,8 +262,8 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
             (None, Some(_)) | (None, None) => target.clone_from(&change.to),
         }
     }
-    // A partition with too few replicas gets all missing ones at once. With fewer it might have less than its topic
-    // needs in sync, and the command would be rejected.
+    // A partition with too few replicas gets all missing ones at once. Otherwise the target might be shorter than the
+    // topic's minimum ISR size, and the command would be rejected.
     for node in &change.to {
         if target.len() < change.to.len() && !target.contains(node) {
             target.push(*node);

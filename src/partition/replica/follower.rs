@@ -72,7 +72,7 @@ impl Replica {
     }
 
     fn start_query_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
-        // An offset of 0 claims nothing.
+        // The leader ignores the high watermark of this fetch. A log start of 0 reports no deletion as done.
         let high_watermark = Offset::default();
         let log_start = if self.may_have_diverged() { Offset::default() } else { self.log.durable_start };
         Fetch {

@@ -70,7 +70,8 @@ impl Fetch {
         let (_, start) = self.knows;
         start
     }
-    /// The offset of a fetch that asks only for the start of the leader's log.
+
+    /// The fetch offset of a request that asks only for the start of the leader's log.
     pub(crate) const START_QUERY_OFFSET: Offset = Offset::new(u64::MAX);
 }
 

@@ -1,8 +1,8 @@
 //! The leader of a partition: it appends records, serves fetches, commits, and proposes ISR changes.
 //!
-//! The time for which a follower may lag restarts with each leader epoch. So that repeated elections do not keep a
-//! silent follower in the ISR, a returning leader deducts its last epochs in which the follower never fetched, down to
-//! a quarter of that time.
+//! A follower's lag timeout restarts with each leader epoch, so repeated elections could keep a silent follower in the ISR. A
+//! replica that is elected again therefore shortens the timeout by the length of its last epochs in which that follower never
+//! fetched. The timeout is never shorter than a quarter of `lag_max`.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, Re
 use crate::base::time::Instant;
 use crate::partition::metadata::{Alteration, Refusal};
 
-/// What an ISR proposal that changes nothing else does to the proposals that may still be in flight.
+/// What an ISR proposal does to earlier ones that may still be in flight, even if it leaves the ISR as it is.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum EarlierProposals {
     Keep,
@@ -40,7 +40,8 @@ impl Replica {
         let timeout = if leader.followers.contains_key(&node) {
             self.settings.lag_max
         } else {
-            // The high watermark is unknown until it fetches, and by default a call times out after `lag_max`, too.
+            // The high watermark is unknown until this follower fetches or leaves the ISR. By default a client's call times
+            // out after `lag_max`, so a follower that has not fetched in this epoch gets only half of that.
             let silent_time = self.silent_times.get(&node).copied().unwrap_or_default();
             (self.settings.lag_max / 2).saturating_sub(silent_time)
         };
@@ -87,14 +88,14 @@ impl Replica {
         assert!(are_writes_ordered, "producers wait in the order of their records");
     }
 
-    /// Makes this replica the leader, or lets it continue. `is_partition_epoch_new` is true if the partition's record has changed.
+    /// Makes this replica the leader, or lets it continue. `is_partition_epoch_new` is true if the partition's metadata has changed.
     pub(super) fn lead(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
         let epoch = partition.leader_epoch;
         match &mut self.role {
             Role::Leader(leader) if leader.epoch == epoch => {
                 if is_partition_epoch_new {
-                    // Proposals for an earlier record cannot be accepted any more.
+                    // Proposals for an earlier partition epoch cannot be accepted any more.
                     leader.proposed_replicas.clear();
                     leader.proposal = None;
                 }
@@ -104,7 +105,8 @@ impl Replica {
             Role::Leader(_) | Role::Follower { .. } | Role::Idle => self.begin_epoch(now, epoch),
         }
         if self.view.partition.is_recovering && self.open_proposal().is_none() {
-            // This replica is the only one in sync, so there is no other copy from which it could recover.
+            // After an unclean election this replica is the only one in sync, so there is no other copy to recover from.
+            // It reports its recovery at once: every proposal sets `is_recovered`.
             self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
         }
         self.fail_writes_under_min_in_sync();
@@ -251,7 +253,9 @@ impl Replica {
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
 
-    /// Returns whether the follower has sent a later fetch before this one arrived. Once its log matches, it only grows.
+    /// Returns whether a later fetch of the follower has arrived before this one.
+    ///
+    /// Once a follower's log matches the leader's, it only grows, so a lower fetch offset identifies an older fetch.
     pub(crate) fn is_overtaken(&self, follower: NodeId, fetch: &Fetch) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let has_later_fetch =
@@ -327,6 +331,7 @@ impl Replica {
         leader.followers.insert(follower, Progress { session: fetch.session, start, end });
     }
 
+    /// Tracks how a follower outside the ISR catches up, so that commits can wait for it.
     fn record_joiner(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
         if self.view.may_join(follower, fetch.session) {
             let joiners = &mut self.role.leader_mut().joiners;
@@ -352,11 +357,11 @@ impl Replica {
         let leader = self.role.leader();
         let partition = &self.view.partition;
         let progress = leader.followers.get(&follower).expect("the progress of the fetch was recorded");
-        // A recovering leader admits no follower, because its proposal is open until the record shows the recovery.
+        // A recovering leader admits no follower, because its proposal is open until the metadata shows the recovery.
         let has_open_proposal = leader.proposal.is_some();
         let may_join = self.view.may_join(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
-        // Whether it keeps up, as checked below, implies the second part.
+        // It must also have applied all committed deletions.
         let has_committed_records = progress.end.offset >= self.high_watermark.max(leader.epoch_start)
             && progress.start.offset >= leader.required_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
@@ -420,7 +425,7 @@ impl Replica {
         let is_open_proposal = self
             .open_proposal()
             .is_some_and(|alteration| alteration.leader_epoch == leader_epoch && alteration.epoch == epoch);
-        // After any other rejection, the replica learns the newer state from the log.
+        // Any rejection but `NotInSync` means that this replica's view is stale, and a newer view will follow.
         if !is_open_proposal || !matches!(refusal, Refusal::NotInSync(_)) {
             return;
         }
@@ -491,6 +496,7 @@ impl Replica {
         let mut committed_start = self.log.durable_start;
         let mut committed_end = self.log.durable;
         for node in counted_replicas.chain(leader.awaited_joiners()).filter(|node| *node != self.own) {
+            // Nothing is committed until each of these replicas has fetched in this epoch.
             let Some(progress) = leader.followers.get(&node) else { return };
             committed_start = committed_start.min(progress.start.offset);
             committed_end = committed_end.min(progress.end.offset);

@@ -20,7 +20,7 @@ pub(super) struct Leader {
     pub(super) epoch_start: Offset,
     /// Start of the log when the epoch began.
     inherited_log_start: Offset,
-    /// Start that all in-sync replicas have on their disks, once they have reported it in this epoch.
+    /// Log start offset that is durable on all in-sync replicas. `None` until all of them have reported theirs in this epoch.
     pub(super) committed_start: Option<Offset>,
     /// Time at which this replica began to lead in this epoch.
     pub(super) leading_since: Instant,
@@ -29,7 +29,7 @@ pub(super) struct Leader {
     /// Active followers outside the ISR.
     #[serde(default)]
     pub(super) joiners: SortedMap<NodeId, Joiner>,
-    /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
+    /// All replicas proposed as in sync since the partition epoch last changed. Any of those proposals may still be
     /// accepted.
     pub(super) proposed_replicas: BTreeSet<NodeId>,
     /// Latest proposal while its outcome is unknown.
@@ -65,7 +65,7 @@ pub(super) struct ReportedOffset {
     round_started_at: Instant,
     /// The leader's own offset at that time.
     leader_offset: Offset,
-    /// Time at which the follower was last level with the leader.
+    /// Time at which the follower was last caught up with the leader. `None` if it never was in this epoch.
     pub(super) caught_up_at: Option<Instant>,
 }
 
@@ -103,7 +103,8 @@ pub(super) struct Joiner {
     next_needed: ReportedOffset,
     /// Duration of its last complete round. See [`ReportedOffset`].
     last_round_duration: Option<Duration>,
-    /// Time until which commits wait for it. An ISR member would be removed then.
+    /// Time until which commits wait for it, which is when an ISR member with the same lag would be removed. `None` while
+    /// commits do not wait for it.
     pub(super) awaited_until: Option<Instant>,
 }
 
@@ -141,7 +142,7 @@ impl Joiner {
         let has_stopped_gaining =
             self.last_round_duration.is_some_and(|last_duration| last_duration <= round_duration);
         self.last_round_duration = Some(round_duration);
-        // The deadline counts from the start of this round, so the next one has to fit, too.
+        // The deadline is `lag_max` after the start of the round that has just ended, so that round and the next must fit in it.
         let do_two_rounds_fit = round_duration < lag_max / 2;
         let is_awaited = self.awaited_until.is_some();
         if do_two_rounds_fit && (has_stopped_gaining || is_awaited) {
@@ -160,7 +161,7 @@ pub(super) struct PendingWrite {
     pub(super) end: Offset,
     /// Whether the records need to be on the leader's disk only.
     pub(super) needs_only_leader: bool,
-    /// Deadline of the request.
+
     pub(super) deadline: Instant,
 }
 

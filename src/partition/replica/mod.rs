@@ -117,7 +117,7 @@ pub struct View {
     sessions: SortedMap<NodeId, Session>,
 }
 
-/// The registered process of a node.
+/// The session of a node: its registered process, which a node epoch identifies.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 struct Session {
     epoch: NodeEpoch,
@@ -175,7 +175,7 @@ pub struct Extent {
     durable_start: Offset,
     /// Number of truncations so far. What was read or reported before a truncation may not hold after it.
     truncations: u64,
-    /// Whether the log has restarted, and the disk may still have the old one.
+    /// Whether the log was discarded by an [`Effect::Restart`] that is not durable yet, so the disk may still have the old log.
     is_restarted: bool,
 }
 
@@ -235,17 +235,20 @@ pub struct Stats {
 pub struct Replica {
     /// ID of the local node.
     own: NodeId,
+    /// Node epoch under which the local process is registered.
     session: NodeEpoch,
     id: PartitionId,
     settings: Settings,
     view: View,
     role: Role,
-    /// Members of the ISR that never fetched in the last epochs that this replica led, with the length of those epochs.
+    /// For each ISR member that never fetched in the last epochs that this replica led, the total length of those epochs. It
+    /// shortens that member's lag timeout.
     #[serde(default)]
     silent_times: SortedMap<NodeId, Duration>,
     log: Extent,
     epochs: Epochs,
     high_watermark: Offset,
+    /// Effects that the driver has yet to [poll](Replica::poll).
     effects: VecDeque<Effect>,
     /// Whether the replica was removed from its node. It ignores all later views.
     is_removed: bool,
@@ -266,7 +269,8 @@ enum Role {
     Follower {
         leader: NodeId,
         epoch: LeaderEpoch,
-        /// Whether the records that this log has deleted are known to be those that the leader had at the same offsets.
+        /// Whether the records that were trimmed from this log are known to equal the leader's at the same offsets. After an
+        /// unclean election they may differ.
         shares_history: bool,
     },
     /// There is no leader, or this process no longer takes part.
@@ -354,8 +358,8 @@ impl Replica {
     fn update_role(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
         if self.view.session(self.own) != Some(self.session) {
-            // Another process has registered as this node. Or the view is older than this session, and the replica may
-            // have been added since.
+            // Either another process has registered as this node, or the view is older than this session. An old view may
+            // not list this replica yet, so the replica is not removed.
             self.step_down();
         } else if !partition.replicas.contains(&self.own) {
             let removed = Effect::Removed(partition.epoch);
@@ -396,6 +400,7 @@ impl Replica {
     ///
     /// Panics if the mark belongs to another replica and is beyond the end of this log.
     pub fn written(&mut self, mark: Mark) {
+        // A mark from before a truncation describes records that may no longer be in the log.
         if mark.truncations != self.log.truncations {
             return;
         }

@@ -116,6 +116,7 @@ impl Producers {
         if let Some(original) = batches.iter().rev().find(is_original) {
             return Sequel::Repeats(*original);
         }
+        // Without a remembered batch, any sequence number is accepted.
         let expected = batches.back().map_or(producer_sequence.sequence, Written::next_sequence);
         if expected == producer_sequence.sequence { Sequel::Next } else { Sequel::Gap { expected } }
     }
@@ -127,6 +128,7 @@ impl Producers {
         if let duplicate @ Sequel::Repeats(_) = self.judge(producer_sequence, count) {
             return duplicate;
         }
+        // All slots of the producer: the aligned block of `PRODUCER_SLOTS` IDs that contains this one.
         let first_slot = producer_sequence.producer.value() / PRODUCER_SLOTS * PRODUCER_SLOTS;
         let last_slot = first_slot + (PRODUCER_SLOTS - 1);
         let slots = self.by_producer.range(ProducerId::new(first_slot)..=ProducerId::new(last_slot));
@@ -158,7 +160,7 @@ impl Producers {
             .is_some_and(|last_batch| producer_sequence.sequence <= last_batch.sequence)
     }
 
-    /// Adds a batch that was appended to the log. Everything before `committed` is safe from truncation.
+    /// Records a batch that was appended to the log. Everything before `committed` is safe from truncation.
     pub fn note(&mut self, batch: &Batch, committed: Offset) {
         if let Some(producer_sequence) = batch.stamp {
             self.add(producer_sequence, batch.first, batch.count, committed);
@@ -184,7 +186,7 @@ impl Producers {
         }
     }
 
-    /// Forgets all but the last few batches of a producer, and those that a truncation can make its last.
+    /// Forgets the old batches of a producer. It keeps the last few, and any that a truncation could make the last one.
     pub(crate) fn keep_recent(&mut self, producer: ProducerId, committed: Offset) {
         if let Some(batches) = self.by_producer.get_mut(&producer) {
             forget_old(batches, committed);
@@ -243,7 +245,7 @@ impl Producers {
     }
 }
 
-/// Removes the batches of one producer that a summary does not need.
+/// Removes the batches of one producer that the summary of a log on the disk does not need.
 fn forget_old(batches: &mut VecDeque<Written>, committed: Offset) {
     // A slot is reused after a timeout, so it can have many uncommitted batches.
     let uncommitted_count = batches.len() - batches.partition_point(|batch| batch.end() <= committed);

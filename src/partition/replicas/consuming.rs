@@ -1,4 +1,7 @@
 //! Requests of consumers, which wait at their partition until it has committed records for them.
+//!
+//! A request to [delete](super::deleting) records waits as a consumer, too: first for the read that finds the batch boundary
+//! before its offset, and then for the commit of the deletion.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -98,13 +101,16 @@ impl Replicas {
                 self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
                 return 0;
             }
-            WaitCondition::Records(Some(range_end)) => range_end.clamp(read_offset.next(), high_watermark),
-            WaitCondition::Records(None) | WaitCondition::BatchBoundary(_) => high_watermark,
+            WaitCondition::Records { range_end: Some(range_end) } => {
+                range_end.clamp(read_offset.next(), high_watermark)
+            }
+            WaitCondition::Records { range_end: None } | WaitCondition::BatchBoundary(_) => high_watermark,
         };
         let mut bytes_max = to_usize(consumer.consume.bytes).min(self.settings.answer_bytes);
         if turn == Turn::Granted {
             bytes_max = bytes_max.min(self.mailboxes.queued_read_bytes_max(request_id));
-        } else if let WaitCondition::Records(range_end) = consumer.condition {
+        } else if let WaitCondition::Records { range_end } = consumer.condition {
+            // Clients request ranges only while they read a backlog.
             let has_backlog = range_end.is_some();
             let must_wait = self.mailboxes.queue_if_blocked(
                 request_id,
@@ -144,7 +150,8 @@ impl Replicas {
     /// Handles a failure to read the records for a consumer.
     pub(super) fn on_consumer_read_failure(&mut self, id: PartitionId, request_id: RequestId) {
         let consumer = self.hosted.get_mut(&id).and_then(|hosted| hosted.consumers.get_mut(&request_id));
-        // If the damage begins at the offset of a deletion, the batch before it shows that.
+        // A deletion only needs to know whether a batch begins at its offset. If the record there is unreadable, it reads the
+        // previous record instead, and checks whether that batch ends at the offset.
         if let Some(consumer) = consumer
             && consumer.condition == WaitCondition::BatchBoundary(consumer.consume.from)
         {
@@ -170,7 +177,7 @@ impl Replicas {
             self.touched.insert(id);
             return;
         }
-        if let WaitCondition::Records(Some(range_end)) = consumer.condition {
+        if let WaitCondition::Records { range_end: Some(range_end) } = consumer.condition {
             batches.retain(|batch| batch.end() <= range_end);
         }
         self.complete_consumer(id, request_id, Ok(Answer::Consumed { batches, high_watermark }));
@@ -210,13 +217,14 @@ impl Replicas {
                     self.touched.insert(id);
                     continue;
                 }
-                // An empty answer would tell the consumer that it has read all committed records.
+                // A new leader does not know the high watermark yet. An empty answer would tell the consumer that it has
+                // read all committed records.
                 _ if consumer.consume.from >= high_watermark
                     && hosted.replica.latest() == Err(OffsetError::NotAvailable) =>
                 {
                     Err(PartitionRequestError::NotAvailable)
                 }
-                WaitCondition::Records(_) | WaitCondition::Epoch => {
+                WaitCondition::Records { .. } | WaitCondition::Epoch => {
                     Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
                 }
             };
@@ -235,7 +243,9 @@ impl Replicas {
         }
     }
 
+    /// Returns the start, the high watermark and the end of a log.
     pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
+        // Without a replica the start does not matter, because `offsets_from` fails.
         let start = self.replica(id).map(|replica| replica.log().start).unwrap_or_default();
         self.offsets_from(id, start)
     }
@@ -262,7 +272,8 @@ impl Replicas {
         self.offsets_within(id, offsets.start.max(start)..offsets.end.max(start))
     }
 
-    /// Returns the offsets of a log as if it had only a part of its committed records.
+    /// Returns the offsets of a log, with `offsets` in place of its start and high watermark. Neither exceeds the real high
+    /// watermark.
     fn offsets_within(
         &self,
         id: PartitionId,
@@ -299,16 +310,16 @@ impl Hosted {
         let start = replica.log().start;
         let high_watermark = replica.high_watermark();
         let is_before_start = consume.from < start;
-        // A new leader does not know yet whether there is more, and neither does a follower.
+        // Only an established leader knows that nothing is committed beyond its high watermark.
         let is_beyond_end = consume.from > high_watermark && committed_end.is_ok();
         match condition {
             WaitCondition::DeletionCommit(_) => Ok(()),
-            // Retention has overtaken the search. A retry finds nothing to delete.
+            // Retention has deleted the records while the boundary was being read. A retry finds nothing to delete.
             WaitCondition::BatchBoundary(_) if is_before_start => Err(PartitionRequestError::NotAvailable),
             _ if is_before_start || is_beyond_end => {
                 Err(PartitionRequestError::OutOfRange { start, end: high_watermark })
             }
-            WaitCondition::Records(_) | WaitCondition::Epoch | WaitCondition::BatchBoundary(_) => Ok(()),
+            WaitCondition::Records { .. } | WaitCondition::Epoch | WaitCondition::BatchBoundary(_) => Ok(()),
         }
     }
 

@@ -51,7 +51,7 @@ impl Replicas {
         self.consume(now, id, request_id, one_batch, condition)
     }
 
-    /// Trims the log, and answers the request if that is committed.
+    /// Trims the log to `start`. If that is done already and all in-sync replicas have followed, answers the request.
     pub(super) fn advance_deletion(&mut self, id: PartitionId, request_id: RequestId, start: Offset) {
         let hosted = Hosted::of(&mut self.hosted, id);
         let old_start = hosted.replica.log().start;
@@ -89,8 +89,10 @@ impl Replicas {
             return;
         }
         hosted.producers.clear();
+        // With no batch marked as committed, `add` keeps all batches of a producer.
+        let committed = Offset::default();
         for (producer, Written { sequence, first, count }) in deleted_batches.iter().copied() {
-            hosted.producers.add(Stamp { producer, sequence }, first, count, Offset::default());
+            hosted.producers.add(Stamp { producer, sequence }, first, count, committed);
         }
         let changes = hosted.tombstones.replace(start, &deleted_batches);
         self.queue_tombstone_changes(id, changes);

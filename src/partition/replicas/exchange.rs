@@ -88,15 +88,15 @@ pub enum Question {
     /// Append a batch unless a later one of its producer [fences](crate::partition::replica::producers#fencing) it. If a
     /// preceding batch is given, the log must contain it, as for [`After`](Question::After).
     Fencing(Option<Stamp>, Produce),
-    /// Answer as for a batch of this many bytes, but write nothing.
+    /// A dry run: answer as for a produce request with a batch of this many bytes, but write nothing.
     Admits(Acks, u32),
-    /// Return the offsets of a part of the log in which timestamps do not fall. The first batch that may have been written at or after
+    /// Return the offsets of a part of the log in which timestamps never decrease. The first batch that may have been written at or after
     /// this time is in that part, or follows it.
     Search(WallSeconds),
 }
 
 impl Question {
-    /// Returns the closest request that can be sent alone.
+    /// Returns the most similar request that can be sent outside an exchange.
     #[must_use]
     pub fn plain(&self) -> PartitionRequest {
         match self {

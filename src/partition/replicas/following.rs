@@ -83,7 +83,8 @@ impl Replicas {
         // The answer is valid also while its fetch is about to be repeated.
         let mut awaited_fetch = self.next_fetch(id);
         if !records.is_empty() && !self.is_disk_full {
-            // The leader may have predicted the fetch. Records that continue the log are valid whatever the follower knew.
+            // The leader may have predicted the fetch, with an outdated `knows`. Records that continue the log are valid all
+            // the same, so `knows` is left out of the comparison.
             awaited_fetch = self.replica(id).and_then(Replica::awaited_fetch);
             if let Some((_, fetch)) = awaited_fetch {
                 fetched.fetch.knows = fetch.knows;

@@ -24,13 +24,17 @@ pub(super) struct Hosted {
     pub(super) replica: Replica,
     /// Distinguishes this replica from earlier and later ones of the same partition.
     pub(super) incarnation: u64,
+    /// The most recent batches, cached in memory.
     pub(super) tail: Tail,
+    /// The recent batches of each producer, for deduplication.
     pub(super) producers: Producers,
+    /// The state of the log that remembers the producers of deleted batches.
     pub(super) tombstones: Tombstones,
+    /// Index of the log's size and age, for retention.
     pub(super) chunks: Chunks,
-    /// High watermark when the last batch was closed.
+    /// High watermark when the last write batch was closed.
     closed_high_watermark: Offset,
-    /// Start and end of the log when the last batch was closed.
+    /// Start and end of the log when the last write batch was closed.
     closed_mark: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: SortedMap<NodeId, Parked>,
@@ -84,9 +88,11 @@ impl Hosted {
         parked.needs_update = fetch.log_start() < self.replica.log().start;
         if let Some(previous) = self.parked.remove(&follower) {
             parked.is_queued = previous.is_queued;
-            if previous.fetch == fetch {
+            let is_retry = previous.fetch == fetch;
+            if is_retry {
                 parked.needs_update = true;
             }
+            // The fetches may differ in the high watermark and log start that the follower knows.
             let asks_for_same_records = Fetch { knows: fetch.knows, ..previous.fetch } == fetch;
             if asks_for_same_records {
                 parked.pending_read = previous.pending_read;
@@ -125,12 +131,12 @@ impl Hosted {
         self.chunks.clear();
     }
 
-    /// Returns whether the log or the high watermark has changed since the last batch was closed.
+    /// Returns whether the log or the high watermark has changed since the last write batch was closed.
     pub(super) fn has_changed(&self) -> bool {
         self.replica.mark() != self.closed_mark || self.replica.high_watermark() != self.closed_high_watermark
     }
 
-    /// Records that a batch is closed. Returns the end of the log in this batch, and the high watermark if it has changed
+    /// Records that a write batch is closed. Returns the extent of the log that it makes durable, and the high watermark if it has changed
     /// and must be written, too.
     pub(super) fn close_batch(&mut self) -> (Mark, Option<Offset>) {
         let high_watermark = self.replica.high_watermark();
@@ -155,7 +161,8 @@ impl Hosted {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Parked {
     pub(super) fetch: Fetch,
-    /// Whether the follower has repeated this fetch, or lacks a deletion, since it was last processed.
+    /// Whether the follower gets a newer high watermark or log start even without records. It is set when the follower repeats
+    /// this fetch, or lacks a deletion.
     pub(super) needs_update: bool,
     /// Whether it waits for its turn in the follower's window.
     pub(super) is_queued: bool,
@@ -180,9 +187,10 @@ impl Parked {
 /// A consumer that waits.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Consumer {
+    /// The request.
     pub(super) consume: Consume,
     pub(super) condition: WaitCondition,
-    /// Deadline of the request.
+
     pub(super) deadline: Instant,
     /// Disk read in progress for it.
     pub(super) pending_read: Option<ReadId>,
@@ -211,8 +219,11 @@ pub(super) enum Turn {
 /// What a consumer waits for.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum WaitCondition {
-    /// Committed batches. With an offset, only those that end at or before it.
-    Records(Option<Offset>),
+    /// Committed batches.
+    Records {
+        /// If set, only batches that end at or before this offset are returned.
+        range_end: Option<Offset>,
+    },
     /// The leader epoch of a record.
     Epoch,
     /// The start of the batch with the record at an offset, so that the batches before it can be deleted.
@@ -225,10 +236,13 @@ pub(super) enum WaitCondition {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct PendingRead {
     pub(super) partition: PartitionId,
+    /// Offset of the first record to read.
     pub(super) from: Offset,
     /// Offset from which the disk may have records that were truncated.
     pub(super) disk_end: Offset,
+    /// [`Hosted::incarnation`] of the replica. If it has changed, the result is discarded.
     pub(super) incarnation: u64,
+    /// Number of truncations of the log. If it has changed, the result is discarded.
     pub(super) truncations: u64,
     pub(super) reader: Reader,
     /// Bytes that it takes from the window of its follower, or from the grant of its exchange.

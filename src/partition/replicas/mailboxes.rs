@@ -1,4 +1,8 @@
 //! The node's side of [exchanges](super::exchange): collects the answers of each session, and replies with them.
+//!
+//! An *exchange* is a client's long poll, which carries *questions*: requests for single partitions. A *session* is a random
+//! ID that the client chooses, and its *mailbox* holds the answers until an exchange takes them. The *grant* of an exchange is
+//! the number of bytes of records that its reply may carry.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -19,7 +23,7 @@ use crate::base::{effort, flow};
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time without an exchange after which a mailbox is dropped.
 const MAILBOX_LIFETIME: Duration = Duration::from_secs(30);
-/// Maximum number of questions of a session that wait, or whose answers do. Beyond it, exchanges with questions are rejected.
+/// Maximum number of unanswered questions plus unsent answers of a session. Beyond it, exchanges with questions are rejected.
 const PENDING_QUESTIONS_MAX: usize = 65_536;
 /// Bit that sets the IDs of questions apart from those of a driver's requests.
 const QUESTION_BIT: u64 = 1 << 63;
@@ -38,12 +42,13 @@ pub(super) struct Mailboxes {
     by_session: SortedMap<u64, Mailbox>,
     /// Questions without an answer.
     questions: SortedMap<RequestId, QuestionOrigin>,
-    /// Last number of a mailbox or a question.
+    /// Counter from which new mailboxes and questions take their numbers.
     last_number: u64,
     /// The [deadline](Mailbox::deadline) of each mailbox, with its session.
     timers: BTreeSet<(Instant, u64)>,
     /// Sessions that may have a read to admit, or a reply to send.
     changed_sessions: BTreeSet<u64>,
+    /// Replies that the node has yet to send.
     replies: VecDeque<ExchangeReply>,
 }
 
@@ -62,6 +67,7 @@ struct Mailbox {
     polls: VecDeque<LongPoll>,
     /// Answers that wait for a reply.
     ready_answers: VecDeque<TaggedAnswer>,
+    /// Bytes of records in `ready_answers`.
     ready_bytes: usize,
     /// Bytes of the disk reads in progress.
     reserved_bytes: usize,
@@ -84,7 +90,7 @@ struct LongPoll {
     /// Bytes of records that its reply may carry.
     granted_bytes: usize,
     deadline: Instant,
-    /// Number of its own batches without an answer. Their answers share one reply.
+    /// Number of the produce requests that it has carried, and that have no answer yet. Their answers share one reply.
     pending_batch_count: usize,
 }
 
@@ -92,13 +98,15 @@ struct LongPoll {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct QuestionOrigin {
     session: u64,
+    /// Number of the session's mailbox when the question arrived. A later mailbox of the session does not get the answer.
     mailbox_number: u64,
+    /// The client's ID for the question, which its answer repeats.
     tag: u64,
     partition: PartitionId,
-    /// Bytes of records that the session's queue has expected for it.
+    /// Estimated size of the answer, with which it was put into `queued_reads`. It is 0 if it was never queued.
     expected_bytes: usize,
     is_urgent: bool,
-    /// The exchange that has carried it, if it is a batch.
+    /// The exchange that has carried it, if it is a produce request.
     exchange_id: Option<RequestId>,
 }
 
@@ -108,6 +116,7 @@ impl Mailbox {
         let (_, number) = self.id;
         number
     }
+
     /// Returns whether the exchanges that wait have room for more records.
     fn has_unused_grant(&self) -> bool {
         self.ready_bytes + self.reserved_bytes < self.polls.iter().map(|poll| poll.granted_bytes).sum()
@@ -119,7 +128,8 @@ impl Mailbox {
         let expects_more_answers =
             poll.pending_batch_count > 0 || self.reserved_bytes > 0 || !self.queued_reads.is_empty();
         let is_complete = !self.ready_answers.is_empty() && !expects_more_answers;
-        // Each answer that is ready or due soon can use an exchange, and one more waits while any question is open.
+        // The mailbox keeps one exchange for each answer that is ready or due soon, and at least one while any question is
+        // unanswered. It replies to the surplus ones at once. During a disk read, every question counts as due soon.
         let due_soon_count = if self.reserved_bytes > 0 { self.unanswered_count } else { self.urgent_count };
         let polls_min = self.unanswered_count.min(1);
         let polls_max = 2 * flow::CHUNKS_PER_WINDOW;
@@ -146,7 +156,9 @@ impl Mailbox {
 }
 
 impl Mailboxes {
-    /// Queues an exchange without its questions, and returns whether there is room for it. `sessions_max` limits the sessions.
+    /// Queues an exchange, or returns `false` if a limit forbids it. The caller then registers its questions.
+    ///
+    /// There are at most `sessions_max` mailboxes, or twice as many if the new session is a producer's.
     pub(super) fn try_admit(
         &mut self,
         now: Instant,
@@ -162,7 +174,7 @@ impl Mailboxes {
                     || mailbox.unanswered_count + mailbox.ready_answers.len() + question_count
                         <= PENDING_QUESTIONS_MAX
             }
-            // Sessions of consumers cannot take the room of producers.
+            // Producers have a higher limit, so that consumers cannot lock them out.
             None if exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer()) => {
                 self.try_make_space(sessions_max.saturating_mul(2))
             }
@@ -267,6 +279,7 @@ impl Mailboxes {
             poll.pending_batch_count -= 1;
         }
         let bytes = bytes_of(&answer);
+        // Correct the partition's share of the fair queue by the difference between the estimated and the actual size.
         mailbox.queued_reads.charge(origin.partition, bytes.saturating_sub(origin.expected_bytes));
         mailbox.queued_reads.refund(origin.partition, origin.expected_bytes.saturating_sub(bytes));
         mailbox.ready_bytes += bytes;
@@ -288,7 +301,7 @@ impl Mailboxes {
         self.origin(request_id).is_some_and(is_mailbox_dropped)
     }
 
-    /// Queues a read that has about this many bytes until it is its turn. Returns `false` if it need not wait.
+    /// Queues a read of about `bytes` if its session has no unused grant, or other reads wait. Returns whether it was queued.
     pub(super) fn queue_if_blocked(
         &mut self,
         request_id: RequestId,
@@ -301,17 +314,14 @@ impl Mailboxes {
             return false;
         }
         let expected_bytes = bytes.min(mailbox.last_grant_bytes);
-        mailbox.queued_reads.push_as(
-            origin.partition,
-            expected_bytes,
-            (origin.partition, request_id),
-            !has_backlog,
-        );
+        let may_be_quiet = !has_backlog;
+        let queued_read = (origin.partition, request_id);
+        mailbox.queued_reads.push_as(origin.partition, expected_bytes, queued_read, may_be_quiet);
         self.questions.insert(request_id, QuestionOrigin { expected_bytes, ..origin });
         true
     }
 
-    /// Returns the maximum size of a read that has waited in the queue.
+    /// Returns the maximum size of a read that has waited in the queue. Without a mailbox there is no limit.
     pub(super) fn queued_read_bytes_max(&self, request_id: RequestId) -> usize {
         let mailbox = self.origin(request_id).and_then(|origin| self.by_session.get(&origin.session));
         mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant_bytes)
@@ -331,7 +341,7 @@ impl Mailboxes {
         }
     }
 
-    /// Sends the replies that are due, and returns the next queued read that has a grant.
+    /// Returns the next queued read that has a grant. On the way, it builds the replies that are due and renews the timers.
     pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {

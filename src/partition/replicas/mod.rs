@@ -120,7 +120,7 @@ pub use self::settings::Settings;
 
 /// Number of bytes of records that take about as long to send as one replica takes to process.
 const BYTES_PER_WORK_UNIT: usize = 4096;
-/// Maximum number of consumers whose waiting time ends in one step. The others are due at once.
+/// Maximum number of consumers that one call of `handle_timeout` expires. If more are due, the next call is due at once.
 const EXPIRED_CONSUMERS_MAX: usize = 1000;
 
 /// One phase of [`Replicas::settle_some`]. Each serves queued followers and consumers.
@@ -134,9 +134,10 @@ struct SettlePhase {
 /// All partition replicas of one node. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Replicas {
+    /// ID of the local node.
     own: NodeId,
     settings: Settings,
-    /// The session of this process, once it is registered.
+    /// The session of this process: the node epoch under which it is registered. `None` before the registration.
     session: Option<NodeEpoch>,
     /// ID of the cluster. It has one from feature level 5 on.
     cluster: Option<ClusterId>,
@@ -144,6 +145,7 @@ pub struct Replicas {
     feature_level: u16,
     /// Logs on the disk without a replica yet, including tombstone logs.
     stored: SortedMap<PartitionId, Stored>,
+    /// The running replicas.
     hosted: SortedMap<PartitionId, Hosted>,
     /// Number of replicas started so far. It tells a replica from a later one of the same partition.
     last_incarnation: u64,
@@ -151,16 +153,21 @@ pub struct Replicas {
     touched: BTreeSet<PartitionId>,
     /// Partition that was processed last.
     last_settled: Option<PartitionId>,
-    /// Partitions whose log or high watermark has changed since the last batch was closed.
+    /// Partitions whose log or high watermark has changed since the last write batch was closed.
     unwritten: BTreeSet<PartitionId>,
-    /// Bytes of records in the open batch.
+    /// Bytes of records in the open write batch.
     open_bytes: usize,
-    /// Bytes of records in the batch that is being written.
+    /// Bytes of records in the closed write batch that is not durable yet.
     in_flight_bytes: usize,
+    /// Disk space that the records of this process have taken, and its limit.
     usage: Usage,
+    /// The deadline of each replica that has one.
     timers: BTreeSet<(Instant, PartitionId)>,
+    /// Retry timers for the leaders from which this node fetches.
     upstreams: Upstreams,
+    /// Flow control for the followers of this node.
     windows: Windows,
+    /// The exchanges of clients, and the answers that wait for them.
     mailboxes: Mailboxes,
     /// Whether the disk has no room for records.
     is_disk_full: bool,
@@ -170,19 +177,25 @@ pub struct Replicas {
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
     consumer_deadlines: BTreeSet<(Instant, (RequestId, PartitionId))>,
+    /// Disk reads that are in progress or queued.
     reads: SortedMap<ReadId, PendingRead>,
     /// Reads that wait until the disk has finished others.
     queued_reads: VecDeque<(ReadId, Read)>,
+    /// ID of the most recent disk read.
     last_read: ReadId,
+    /// Total size and eviction order of the batches that the replicas cache in memory.
     tails: Tails,
+    /// `None` until the node supplies the first reading.
     #[serde(rename = "wall")]
     wall_clock: Option<WallClock>,
-    /// Latest timestamp with which a log of this process has ended.
+    /// Highest timestamp that the last batch of any log has had since this process started.
     newest_timestamp: WallSeconds,
     /// Number of waiting producers.
     waiting_producer_count: usize,
+    /// Arrival times of produce requests, for latency metrics.
     #[serde(skip)]
     arrivals: arrivals::Arrivals,
+    /// ISR changes that the next `settle` proposes to the controller together.
     proposals: Vec<Alteration>,
     outputs: VecDeque<Action>,
 }
@@ -279,8 +292,10 @@ impl Replicas {
     /// Returns all partitions that have a local replica or log, or that the metadata assigns to this node.
     #[must_use]
     pub fn all(&self, metadata: &Metadata) -> BTreeSet<PartitionId> {
-        let logs = self.stored.keys().chain(self.hosted.keys()).map(|id| id.tombstones_of().unwrap_or(*id));
-        logs.chain(metadata.partitions_of(self.own)).collect()
+        // A tombstone log has an ID of its own, and counts as a log of its partition.
+        let owning_partition = |log_id: &PartitionId| log_id.tombstones_of().unwrap_or(*log_id);
+        let local_partitions = self.stored.keys().chain(self.hosted.keys()).map(owning_partition);
+        local_partitions.chain(metadata.partitions_of(self.own)).collect()
     }
 
     /// Applies a metadata update. `changed` lists the partitions whose state or whose nodes have changed.
@@ -338,7 +353,8 @@ impl Replicas {
             self.timers.remove(&(timer, id));
         }
         hosted.tail.clear(&mut self.tails);
-        self.windows.abandon_except_to(&[], id);
+        let remaining_followers = [];
+        self.windows.abandon_except_to(&remaining_followers, id);
         self.touched.remove(&id);
         self.queue_change(id, What::Remove);
     }
@@ -358,15 +374,15 @@ impl Replicas {
     fn apply_effects(&mut self, id: PartitionId) {
         effort::spend(10);
         let mut is_removed = false;
-        let has_changed = loop {
+        let needs_write = loop {
             let hosted = Hosted::of(&mut self.hosted, id);
             let Some(effect) = hosted.replica.poll() else { break hosted.has_changed() };
             match effect {
                 Effect::Append(batch) => {
                     let bytes = batch.records.len();
                     let length = saturating_u32(bytes);
-                    // An uncommitted batch was written just now. A committed one comes from a leader, to a follower
-                    // that catches up.
+                    // For retention, an uncommitted batch counts as written just now. A batch that is committed
+                    // already can be old, because this follower is catching up, so its timestamp counts.
                     if batch.end() > hosted.replica.high_watermark() {
                         hosted.chunks.push_uncommitted(batch.first, batch.end(), length, batch.time);
                     } else {
@@ -388,7 +404,8 @@ impl Replicas {
                 Effect::Restart(start) => {
                     self.deleted_bytes += hosted.chunks.bytes();
                     hosted.restart(&mut self.tails);
-                    let removal = hosted.tombstones.replace(start, &[]);
+                    let no_tombstones = [];
+                    let removal = hosted.tombstones.replace(start, &no_tombstones);
                     self.queue_tombstone_changes(id, removal);
                     self.queue_change(id, What::Restart(start));
                 }
@@ -402,11 +419,12 @@ impl Replicas {
             return self.remove(id);
         }
         self.touched.insert(id);
-        if has_changed {
+        if needs_write {
             self.unwritten.insert(id);
         }
     }
 
+    /// Outputs a change of a log, which the node adds to the open write batch.
     fn queue_change(&mut self, partition: PartitionId, operation: What) {
         self.outputs.push_back(Action::Other(Output::Change(Change { partition, what: operation })));
     }
@@ -471,8 +489,9 @@ impl Replicas {
         self.settle_some(now, usize::MAX);
     }
 
-    /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `work_max` is a number of replicas, and
-    /// long records count as additional replicas. Returns how much of it was used.
+    /// Does the same as [`settle`](Replicas::settle), but at most `work_max` units of work. Returns the units that it used.
+    ///
+    /// Serving one replica, follower or consumer takes one unit, plus one per [`BYTES_PER_WORK_UNIT`] of records sent.
     pub(crate) fn settle_some(&mut self, now: Instant, work_max: usize) -> usize {
         if !self.has_touched() && self.proposals.is_empty() {
             return 0;
@@ -574,8 +593,8 @@ impl Replicas {
 
     /// Returns the timestamp for a batch that is written now, if the time is known.
     ///
-    /// A new clock that was set back may have been corrected, or may be wrong now. The log would look the same in both cases,
-    /// so batches get no timestamp until the clock is trusted.
+    /// If a clock that is not trusted yet is far behind the newest timestamp in the logs, either that timestamp or the clock
+    /// is wrong. The logs cannot show which, so batches get no timestamp until the clock is trusted.
     pub(super) fn append_timestamp(&self, now: Instant) -> Option<WallSeconds> {
         let clock = self.wall_clock?;
         if clock.is_behind(now, self.newest_timestamp) { None } else { Some(clock.now(now)) }
@@ -594,19 +613,20 @@ impl Replicas {
         }
         let retries_within = self.settings.retries_within;
         let committed = replica.high_watermark();
-        let keep = Keep { retention, wall: trusted_time, now, retries_within, committed };
-        let Some(start) = chunks.begin(&keep) else { return };
+        let retention_inputs = Keep { retention, wall: trusted_time, now, retries_within, committed };
+        let Some(first_retained) = chunks.begin(&retention_inputs) else { return };
         let old_start = replica.log().start;
-        let new_start = replica.trim(start);
+        let new_start = replica.trim(first_retained);
         if new_start > old_start {
             self.apply_effects(id);
         }
     }
 
+    /// Moves the replica's entry in `timers` to its current deadline, or fires it if that has passed.
     fn update_timer(&mut self, now: Instant, id: PartitionId) {
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
         if hosted.replica.deadline().is_some_and(|at| at <= now) {
-            // A replica in sync that was silent for long lags as soon as there are new records.
+            // New records can put the deadline into the past: an ISR member that has not fetched for long lags at once.
             hosted.replica.handle_timeout(now);
             return self.apply_effects(id);
         }
@@ -641,7 +661,9 @@ impl Replicas {
             let is_withheld = has_batches && !may_read(request_id, partition);
             (tag, if is_withheld { Err(PartitionRequestError::Busy) } else { answer })
         }));
-        Some((request_id, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))
+        // Exchanges are admitted only once the cluster has an ID.
+        let cluster = self.cluster.unwrap_or_default();
+        Some((request_id, Exchanged { cluster, mailbox, answers }))
     }
 
     /// Returns whether nothing is left to process or to output.
@@ -684,8 +706,10 @@ impl Replicas {
         self.hosted.range(first..=last).map(|(id, _)| *id)
     }
 
+    /// Answers a request: through its mailbox if it came in an exchange, and otherwise directly.
     fn reply(&mut self, request_id: RequestId, answer: Result<io::Answer, PartitionRequestError>) {
-        if let Some(answer) = self.mailboxes.deliver(request_id, answer) {
+        let undelivered_answer = self.mailboxes.deliver(request_id, answer);
+        if let Some(answer) = undelivered_answer {
             self.outputs.push_back(Action::Other(Output::Reply { request: request_id, answer }));
         }
     }

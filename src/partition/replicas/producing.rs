@@ -89,7 +89,8 @@ impl Replicas {
         self.check_leader_epoch(partition_id, expected_epoch)?;
         match question {
             Question::Plain(PartitionRequest::Produce(produce)) => {
-                self.produce(now, partition_id, request_id, None, Producers::judge, produce)?;
+                let preceding_batch = None;
+                self.produce(now, partition_id, request_id, preceding_batch, Producers::judge, produce)?;
             }
             Question::After(preceding_batch, produce) => {
                 self.produce(
@@ -111,6 +112,7 @@ impl Replicas {
                     produce,
                 )?;
             }
+            // A dry run of a produce request.
             Question::Admits(acks, bytes) => {
                 self.check_admission(partition_id, acks, to_usize(bytes))?;
                 self.reply(request_id, Ok(Answer::Produced { first: None }));
@@ -120,7 +122,13 @@ impl Replicas {
                 self.reply(request_id, Ok(offsets));
             }
             Question::Plain(PartitionRequest::Consume(consume)) => {
-                self.consume(now, partition_id, request_id, consume, WaitCondition::Records(None))?;
+                self.consume(
+                    now,
+                    partition_id,
+                    request_id,
+                    consume,
+                    WaitCondition::Records { range_end: None },
+                )?;
             }
             Question::Range(consume, range_end) => {
                 self.consume(
@@ -128,7 +136,7 @@ impl Replicas {
                     partition_id,
                     request_id,
                     consume,
-                    WaitCondition::Records(Some(range_end)),
+                    WaitCondition::Records { range_end: Some(range_end) },
                 )?;
             }
             Question::Epoch(consume) => {
@@ -159,7 +167,9 @@ impl Replicas {
         }
     }
 
-    /// Appends a batch, unless it is a duplicate or out of sequence. If a `preceding_batch` is given, the log must contain it.
+    /// Appends a batch, unless `check_sequence` finds that it is a duplicate or out of sequence.
+    ///
+    /// If a `preceding_batch` is given, the log must contain it.
     fn produce(
         &mut self,
         now: Instant,
@@ -184,7 +194,7 @@ impl Replicas {
             None => Sequel::Next,
         };
         match sequence_check {
-            // Only a leader knows which batch is missing.
+            // Only a leader knows which batch is missing. On any other replica, `Replica::produce` below fails with `NotLeader`.
             Sequel::Gap { expected } if hosted.replica.leads().is_some() => {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
@@ -243,6 +253,7 @@ impl Replicas {
         }
         records::check_count(&produce.records, produce.count)?;
         if !self.supports_opaque_batches() && records::opaque_header(&produce.records).is_some() {
+            // Below that feature level, an opaque batch is reported as malformed records.
             return Err(records::RecordsError::Count.into());
         }
         self.check_capacity(batch_bytes)

@@ -131,7 +131,7 @@ impl Replicas {
         if is_stale || batches.is_empty() {
             return;
         }
-        // The read may have overtaken the write of a truncation within this batch.
+        // A truncation within the last batch may not have reached the disk before the read. Cut the batch at that offset.
         if let Some(last_batch) = batches.last_mut()
             && last_batch.first < disk_end
             && disk_end < last_batch.end()

@@ -2,8 +2,8 @@
 //!
 //! A follower that is far behind gets further chunks without waiting for its next fetch. The leader predicts that fetch from the
 //! end of the previous chunk. A follower that is caught up gets one response per fetch, so that it syncs and acknowledges each.
-//! So does a follower of a release before feature level 5. Its response is gathered from several reads if they end early, because
-//! a sync for each short read would keep it from catching up.
+//! So does a follower of a release before feature level 5, which lacks pipelining. If a disk read for such a follower returns few
+//! records, the leader gathers several reads into one response, because a sync for each short read would keep it from catching up.
 
 use super::Replicas;
 use super::hosted::{Hosted, Parked, Reader, Turn};
@@ -31,8 +31,8 @@ fn without_records(partition: PartitionId, fetched: Fetched) -> Delivery {
 }
 
 impl Replicas {
-    /// Handles a follower's fetches. Those whose records may still arrive get no second answer, but one
-    /// [probe](super::window) for all.
+    /// Handles a follower's fetches. A fetch whose records may still arrive gets no second response. If any of those has made
+    /// no progress, the follower gets one [probe](super::window).
     pub(super) fn handle_fetches(
         &mut self,
         now: Instant,
@@ -56,7 +56,7 @@ impl Replicas {
     /// Handles the echo of a probe. A follower that still lacks records from before the probe is made to fetch them at
     /// once, by an answer that only repeats what it knows.
     pub(super) fn handle_echo(&mut self, follower: NodeId, probe: WindowProbe) {
-        // An earlier process of this node has used the same numbers.
+        // Ignore echoes for an earlier process of this node, which has used the same probe numbers.
         if self.session != Some(probe.session) {
             return;
         }
@@ -87,7 +87,8 @@ impl Replicas {
         let fetched = hosted.replica.serve(now, follower, fetch);
         let can_use_records_in_flight = match fetched.answer {
             Answer::Matches { .. } => true,
-            // The records may have been deleted since they were sent. A restart would overtake them, and waste them.
+            // The leader may have deleted records that are still in flight. The follower can append them all the same, but
+            // not after an `OutOfRange` response has made it restart its log.
             Answer::OutOfRange { start } => fetch.at < start,
             Answer::Diverges { .. } | Answer::Refused(_) => false,
         };
@@ -112,7 +113,8 @@ impl Replicas {
             Answer::Diverges { .. } | Answer::OutOfRange { .. } => {
                 hosted.parked.remove(&follower);
                 self.windows.abandon_in_flight(follower, id);
-                // Deletions may move the start again within each round trip, so the records follow the restart at once.
+                // Deletions may move the start of the log again within each round trip. So the leader predicts the fetch
+                // that the follower sends after it has restarted its log, and serves that fetch at once.
                 let fetch_after_restart = Fetch { at: hosted.replica.log().start, ..fetch };
                 let is_empty_and_behind = can_use_records_in_flight && fetch.last_epoch.is_none();
                 if is_empty_and_behind
@@ -131,7 +133,8 @@ impl Replicas {
         progress
     }
 
-    /// Returns the answer for a follower that has to begin at the start of this log, and needs its tombstones.
+    /// Adds this log's tombstones to an `OutOfRange` response. Returns `None` for other responses, and if the follower needs
+    /// no tombstones.
     fn out_of_range_response(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
@@ -237,9 +240,11 @@ impl Replicas {
         }
     }
 
-    /// Counts records as sent, and parks the follower's next fetch if they do not reach the end of the log.
+    /// Builds the response to a parked fetch, and counts it as sent. If it does not reach the end of the log, a follower with
+    /// pipelining gets its predicted next fetch parked.
     ///
-    /// A follower that asks for an offset inside a batch gets no records, and no further read until it repeats its fetch.
+    /// Returns `None` if more reads are gathered first, or if the fetch offset is inside a batch. In the second case, the
+    /// follower gets no further read until it repeats its fetch.
     fn take_delivery(
         &mut self,
         follower: NodeId,
@@ -263,6 +268,7 @@ impl Replicas {
         let last_batch = records.last()?;
         let has_more = last_batch.end() < hosted.replica.log().end;
         let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
+        // Less than half of what a full response would carry, both in bytes and in batches.
         let is_short = charged_bytes(&records) < chunk_bytes / 2 && records.len() < BATCHES_PER_READ / 2;
         let can_gather_more = has_more && is_short && fits_in_chunk;
         if lacks_pipelining && can_gather_more {

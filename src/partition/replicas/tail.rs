@@ -18,11 +18,12 @@ use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
 pub(super) const BATCH_MEMORY_BYTES: usize = 256;
-/// Number of batches in an answer whose cost is small beside that of the answer itself.
+/// Number of batches in an answer that are not charged [`BATCH_MEMORY_BYTES`] each.
 const FEW_BATCHES: usize = 16;
 
-/// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
-/// their records.
+/// Returns the size with which an answer counts against the limits of messages, windows and work.
+///
+/// This is the size of its records, or the overhead of its batches if that is larger.
 pub(super) fn charged_bytes(batches: &[Batch]) -> usize {
     let bytes: usize = batches.iter().map(|batch| batch.records.len()).sum();
     bytes.max(batches.len().saturating_sub(FEW_BATCHES) * BATCH_MEMORY_BYTES)
@@ -35,6 +36,7 @@ pub(super) struct Tails {
     partition_by_sequence: SortedMap<u64, PartitionId>,
     /// Number of the next batch.
     next_sequence: u64,
+    /// Bytes of records in all batches.
     bytes: usize,
     /// Number of removed batches, for tests.
     #[cfg(test)]
@@ -96,6 +98,7 @@ impl Tail {
     /// Removes everything from `end` on, after the log was truncated.
     pub(super) fn truncate(&mut self, tails: &mut Tails, end: Offset) {
         while let Some((sequence, mut batch)) = self.batches.pop_back_if(|(_, batch)| batch.end() > end) {
+            // A batch that spans the new end stays, with fewer records.
             if batch.first < end {
                 batch.count = u32::try_from(end.value() - batch.first.value()).unwrap_or(batch.count);
                 self.batches.push_back((sequence, batch));

@@ -37,7 +37,7 @@ pub(super) struct Tombstones {
     end: Option<Offset>,
     /// Start of the partition's log after the last deletion.
     start: Offset,
-    /// Whether the time of that deletion is still to be recorded in `starts`.
+    /// Whether the last deletion is missing from `deletions`, because [`expire`](Self::expire) has yet to supply its time.
     has_untimed_deletion: bool,
     /// Deletions whose producers are still remembered, the oldest first.
     deletions: VecDeque<Deletion>,
@@ -48,7 +48,7 @@ pub(super) struct Tombstones {
 struct Deletion {
     /// Start of the log after it.
     start: Offset,
-    /// Time from which its retry window counts. It is rounded up by one step.
+    /// Time from which its retry window counts: the time of the deletion, plus 1/[`EXPIRY_STEPS`] of the window.
     window_start: Instant,
 }
 
@@ -105,7 +105,11 @@ impl Tombstones {
         for (producer, batch) in deleted {
             match self.gap_before(batch.first) {
                 Some(Gap { count: 0, .. }) => {}
-                Some(Gap { first, count }) => changes.push(tombstone(first, count, None)),
+                Some(Gap { first, count }) => {
+                    let no_producer = None;
+                    changes.push(tombstone(first, count, no_producer));
+                }
+                // There is no tombstone log yet, or it cannot be continued up to this batch.
                 None => changes.push(What::Restart(batch.first)),
             }
             let producer_sequence = Stamp { producer: *producer, sequence: batch.sequence };

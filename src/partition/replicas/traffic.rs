@@ -1,4 +1,6 @@
-//! The messages and outputs of the replicas, including those that the released types have no variant for.
+//! The messages and outputs of the replicas, as they are used inside the crate.
+//!
+//! The public [`Message`] and [`Output`] cannot get new variants. The types here wrap them, and add probes and tombstones.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +15,11 @@ use crate::partition::replica::io::{Answer, Fetch, Fetched};
 pub(crate) enum Traffic {
     /// Fetches, or their responses.
     Replication(Message),
-    /// Sent by a leader behind its records, to find out whether they were [lost](super::window).
+    /// Sent by a leader after records, on the same link, to find out whether they were [lost](super::window).
     Probe(WindowProbe),
     /// A follower's response to a probe.
     Echo(WindowProbe),
+    /// A leader's response to a fetch whose offset is outside its log.
     Restart(Restart),
 }
 
@@ -24,8 +27,11 @@ pub(crate) enum Traffic {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Restart {
     pub(crate) partition: PartitionId,
+    /// The fetch that this responds to.
     pub(crate) fetch: Fetch,
+    /// Start of the leader's log, at which the follower begins an empty log.
     pub(crate) start: Offset,
+    /// The tombstones: producer IDs and sequence numbers of the deleted batches before `start`.
     pub(crate) deleted: Deleted,
 }
 
@@ -37,24 +43,23 @@ impl Restart {
     }
 }
 
-/// A probe that a leader sends behind its records.
+/// A probe that a leader sends after records. Its echo shows that those records have left the link.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct WindowProbe {
     /// Epoch under which the leader's process is registered.
     pub(crate) session: NodeEpoch,
+    /// Sequence number among all probes of that process, from 1.
     pub(crate) number: u64,
 }
 
 /// An action that the replicas request from their node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) enum Action {
-    Send {
-        to: NodeId,
-        traffic: Traffic,
-    },
-    /// Any action but a message.
+    /// Send a message to the replicas of another node.
+    Send { to: NodeId, traffic: Traffic },
+    /// Any other action: a change of a log, a disk read, an ISR proposal, or a reply to a client.
     Other(Output),
 }
 
-/// Responses that are sent together, by follower.
+/// Fetch responses by follower. They are collected so that those for one follower can share a message.
 pub(super) type Deliveries = SortedMap<NodeId, Vec<Delivery>>;

@@ -11,9 +11,9 @@ pub(super) const BATCH_OVERHEAD: u64 = 128;
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Usage {
     pub(super) accepted_bytes: u64,
-    /// The part of `accepted` that is durable.
+    /// The part of `accepted_bytes` that is durable.
     pub(super) written_bytes: u64,
-    /// The part of `accepted` that replicas outside of the ISR have copied.
+    /// The part of `accepted_bytes` that replicas outside of the ISR have copied.
     pub(super) copied_bytes: u64,
     /// No further records are accepted from here on. `None` if the store does not measure its space.
     pub(super) limit: Option<u64>,

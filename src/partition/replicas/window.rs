@@ -58,9 +58,11 @@ pub(super) struct Windows {
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct FollowerWindow {
+    /// The adaptive limit on `bytes`.
     window: Window,
+    /// Unacknowledged records, by partition.
     in_flight: SortedMap<PartitionId, InFlight>,
-    /// Bytes in flight, and of the disk reads in progress.
+    /// Bytes that count against the window: those in flight, and those of the disk reads in progress.
     bytes: usize,
     /// Partitions whose records wait for room.
     waiting_partitions: FairQueue<PartitionId, PartitionId>,
@@ -82,6 +84,7 @@ struct FollowerWindow {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct AbandonedTransfer {
     fetch: Fetch,
+    /// The last response that was sent for `fetch`.
     last_chunk: Chunk,
 }
 
@@ -94,13 +97,15 @@ struct InFlight {
     chunks: VecDeque<Chunk>,
 }
 
+/// One response with records.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Chunk {
     /// Position among the chunks of all partitions for this follower.
     number: u64,
+    /// Offset after its last record.
     end: Offset,
     bytes: usize,
-    /// Lowest number of a probe that travels behind it.
+    /// Number of the first probe that is sent after it. The echo of that or a later probe shows that it has left the link.
     next_probe_number: u64,
 }
 
@@ -135,7 +140,7 @@ impl Windows {
         window.chunk_bytes().min(self.bytes_max)
     }
 
-    /// Queues a partition that has about this many bytes until it is its turn. Returns `false` if it need not wait.
+    /// Queues a partition with about `bytes` to send if the window is full, or others wait. Returns whether it was queued.
     pub(super) fn queue_if_blocked(&mut self, node: NodeId, partition: PartitionId, bytes: usize) -> bool {
         let is_busy = |follower: &FollowerWindow| {
             self.free_space(follower) == 0 || !follower.waiting_partitions.is_empty()
@@ -169,12 +174,12 @@ impl Windows {
         !self.unblocked_followers.is_empty()
     }
 
-    /// Counts the bytes of a disk read.
+    /// Counts the bytes of a disk read against the follower's window.
     pub(super) fn reserve(&mut self, follower: NodeId, bytes: usize) {
         self.followers.entry(follower).or_default().bytes += bytes;
     }
 
-    /// Makes room for this many bytes.
+    /// Frees this many bytes of the follower's window.
     pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
         let follower = self.followers.get_mut(&node).expect("the bytes were counted for this follower");
         follower.bytes -= bytes;
@@ -203,13 +208,13 @@ impl Windows {
             next_probe_number: self.last_probe_number + 1,
         });
         follower.bytes += bytes;
-        // A single batch can exceed a chunk.
+        // A single batch can exceed the chunk size. The excess counts against the partition's share of the fair queue.
         follower.waiting_partitions.charge(partition, bytes.saturating_sub(follower.window.chunk_bytes()));
     }
 
     /// Acknowledges the records before the offset of a fetch, and abandons the others if they cannot arrive or be used.
     ///
-    /// A follower that `lacks_pipelining` does not support pipelining: it ignores the responses to its earlier fetches.
+    /// A follower that `lacks_pipelining` ignores the responses to its earlier fetches.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
@@ -235,7 +240,7 @@ impl Windows {
             previous_fetch.session == fetch.session && previous_fetch.leader_epoch == fetch.leader_epoch;
         let is_usable_by_follower =
             is_same_session_and_epoch && (previous_fetch == fetch || !lacks_pipelining);
-        // A chunk is lost if a probe that travelled behind it was echoed.
+        // An unacknowledged chunk is lost if the follower has echoed a probe that was sent after it.
         let may_be_on_link = in_flight
             .chunks
             .front()
@@ -268,7 +273,7 @@ impl Windows {
         abandoned.iter().filter(is_queued_copy).count() >= COPIES_MAX
     }
 
-    /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns `false` if it need not wait.
+    /// Defers a fetch that [has queued copies](Self::has_queued_copies). Returns whether it was deferred.
     pub(super) fn defer_if_copies_queued(
         &mut self,
         node: NodeId,
@@ -326,7 +331,7 @@ impl Windows {
         self.release(node, in_flight.chunks.iter().map(|chunk| chunk.bytes).sum());
     }
 
-    /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
+    /// Abandons the records of a partition that are in flight to any node that is not in `followers`.
     pub(super) fn abandon_except_to(&mut self, followers: &[NodeId], partition: PartitionId) {
         let is_removed = |(node, follower): &(&NodeId, &FollowerWindow)| {
             !followers.contains(node) && follower.in_flight.contains_key(&partition)

@@ -65,27 +65,28 @@ const POINTS_MAX: u64 = 1 << 20;
 pub struct HashRing {
     /// Number of points of a node of weight 1.
     points_per_weight: u32,
-    /// Number of each node, by its ID.
+    /// Position of each node in `nodes`, by its ID.
     index_by_id: SortedMap<String, u32>,
-    /// Nodes by number. The number of a removed node is used again.
+    /// Nodes by index. `None` is the index of a removed node, which is used again.
     nodes: Vec<Option<RingNode>>,
-    /// IDs of the same nodes; empty for a free number.
+    /// The IDs of `nodes`, with an empty string for an unused index.
     id_by_index: Vec<Box<str>>,
-    /// Number of the rack of each of these nodes. A node without a rack has a number of its own.
+    /// The rack of each node, identified by the index of the rack's first node. A node without a rack is a rack of its own.
     rack_by_index: Vec<usize>,
     /// Number of distinct racks, counted in the same way.
     rack_count: usize,
-    /// Position of each point and the number of its node, in ascending order. Of two points at one position, that of
+    /// Position of each point and the index of its node, in ascending order. Of two points at one position, that of
     /// the smaller ID is first.
     points: Vec<(u64, u32)>,
     /// The same list with only the upper halves of the positions: less memory to read in a lookup.
     compact_points: Vec<(u32, u32)>,
-    /// For each of 2^`bits` equal parts of the ring, the first point that is not before it.
+    /// For each *cell*, one of 2^`cell_bits` equal parts of the ring, the index of the first point at or after its start.
     cell_starts: Vec<u32>,
+    /// Number of leading bits of a position that select its cell.
     cell_bits: u32,
 }
 
-// The other fields follow from these, except for the numbers of the nodes, which depend on the order of insertion.
+// The other fields follow from these, except for the indexes of the nodes, which depend on the order of insertion.
 impl PartialEq for HashRing {
     fn eq(&self, other: &HashRing) -> bool {
         self.points_per_weight == other.points_per_weight && self.nodes().eq(other.nodes())
@@ -288,6 +289,7 @@ impl HashRing {
         let chosen_max = if is_spread { count.min(self.rack_count) } else { count };
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
         let skipped_max = count - chosen_max;
+        // Nodes whose rack has a replica already. They get the replicas that are left when every rack has one.
         let mut skipped: Vec<u32> = Vec::with_capacity(skipped_max);
         let (before, after) = self.compact_points.split_at(self.next_point(hash::place(key)));
         for (_, node_index) in after.iter().chain(before) {
@@ -376,7 +378,7 @@ impl HashRing {
         Ok(owners.into_iter().filter_map(|owner| self.id_of(owner)).collect())
     }
 
-    /// Returns the maximum number of keys for each node, by its number, if there are `key_count` in total.
+    /// Returns the maximum number of keys for each node, by its index, if there are `key_count` in total.
     fn capacities(&self, key_count: u64, permille: u64) -> Vec<u64> {
         let total_weight: u128 = self.nodes().map(|node| u128::from(node.weight)).sum();
         let capacity_for = |weight: u32| {
@@ -428,14 +430,14 @@ impl HashRing {
         }
     }
 
-    /// Reserves a number for a new node.
+    /// Reserves an index in `nodes` for a new node.
     fn allocate_index(&mut self, id: String) -> u32 {
         let free_index = self.nodes.iter().position(Option::is_none);
         let node_index = free_index.unwrap_or_else(|| {
             self.nodes.push(None);
             self.nodes.len() - 1
         });
-        // The placeholder keeps other nodes from taking the number meanwhile.
+        // The placeholder keeps other nodes from taking the index meanwhile.
         self.nodes[node_index] = Some(RingNode::new(&id));
         let node_index = u32::try_from(node_index).expect("there are fewer nodes than points");
         self.index_by_id.insert(id, node_index);
@@ -465,7 +467,7 @@ impl HashRing {
         self.build_index();
     }
 
-    /// Gives each rack the number of its first node.
+    /// Identifies each rack by the index of its first node, and counts the racks.
     fn index_racks(&mut self) {
         let mut rack_by_name: SortedMap<&str, usize> = SortedMap::new();
         self.rack_by_index.clear();
@@ -480,11 +482,12 @@ impl HashRing {
         }
     }
 
+    /// Rebuilds all lookup tables from `nodes` and `points`.
     fn build_index(&mut self) {
         self.index_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.id_by_index = self.nodes.iter().map(id).collect();
-        // At most a quarter as many cells as points.
+        // At most a quarter as many cells as points: `floor(log2(points)) - 2` bits.
         self.cell_bits = self.points.len().checked_ilog2().unwrap_or(0).saturating_sub(2);
         self.compact_points.clear();
         self.compact_points

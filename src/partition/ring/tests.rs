@@ -5,7 +5,7 @@ use core::assert_matches;
 use super::*;
 use crate::base::primitives::to_usize;
 
-fn points(ids: &[&str]) -> HashRing {
+fn ring(ids: &[&str]) -> HashRing {
     let mut ring = HashRing::new(128);
     ring.add_nodes(ids.iter().map(|id| RingNode::new(id))).unwrap();
     ring

@@ -105,7 +105,7 @@ fn circuit_breaker_fences_one_node_at_a_time() {
             alone.controller.hear(alone.now, beat, &alone.metadata);
         }
         for command in alone.review() {
-            asked.extend(subject(&command));
+            asked.extend(subject_of(&command));
         }
     }
     assert_eq!(asked.len(), 1, "what it asks for may be carried out later, all of it: {asked:?}");

@@ -126,7 +126,7 @@ fn queued_read_expires_after_its_mailbox_is_dropped() {
     world.run();
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
     leader.handle_timeout(world.now + Duration::from_secs(30));
-    assert_eq!((leader.mailboxes.deadline(), leader.mailboxes.pending_count()), (None, 1));
+    assert_eq!((leader.mailboxes.deadline(), leader.mailboxes.unanswered_count()), (None, 1));
     leader.handle_timeout(world.now + Duration::from_secs(60));
-    assert_eq!((leader.consumer_deadlines.len(), leader.mailboxes.pending_count()), (0, 0));
+    assert_eq!((leader.consumer_deadlines.len(), leader.mailboxes.unanswered_count()), (0, 0));
 }
