@@ -37,7 +37,7 @@ const SESSIONS_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time without a request after which a new export may take its place.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
-/// Size of a part, in chunks of a snapshot.
+/// Size of a part of an export, as a multiple of the chunk size of snapshots (`limits.snapshot_part_bytes`).
 const CHUNKS_PER_PART: u64 = 4;
 /// Maximum size of a part.
 const PART_BYTES_MAX: u64 = 1024 * 1024;
@@ -113,7 +113,7 @@ impl Exports {
         spawn_job(cx, export_id, move |export| export.open(database.as_ref(), snapshot_position.index));
     }
 
-    /// Returns whether an export with this key may begin.
+    /// Returns whether an export with this ID may begin.
     fn has_capacity(&self, export_id: u64) -> bool {
         self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&export_id)
     }
@@ -149,7 +149,7 @@ impl Exports {
         }
     }
 
-    /// Returns the export that has been idle for the longest time, with the time of its last answer.
+    /// Returns the time of the last answer and the ID of the export that has been idle for the longest time.
     fn longest_idle(&self) -> Option<(Instant, u64)> {
         self.sessions
             .iter()
@@ -160,6 +160,7 @@ impl Exports {
 
     fn release(&mut self, cx: &mut Context, export_id: u64) {
         if self.sessions.remove(&export_id).is_some() {
+            // The job holds the last reference to the data, so a background thread frees it.
             spawn_job(cx, export_id, |_| (ExportResult::Dropped, Bytes::new()));
             cx.jobs.exports.remove(&export_id);
         }

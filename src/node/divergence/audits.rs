@@ -49,7 +49,9 @@ pub(in crate::node) struct Claim {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Audit {
     index: LogIndex,
+    /// Whether the job that hashes the state is running.
     is_running: bool,
+    /// `None` while the job runs, or if it has produced no hash.
     own_hash: Option<u64>,
     leader_claim: Option<Claim>,
     /// Whether a snapshot has since replaced the state, which may have repaired it.
@@ -72,7 +74,7 @@ pub(in crate::node) struct Audits {
     row_bytes: u64,
 }
 
-/// Returns the size from which on a state is near the limit for snapshots.
+/// Returns the size at which a state counts as near the limit for snapshots: three quarters of the limit.
 fn near_limit_bytes(cx: &Context) -> u64 {
     cx.config.limits.snapshot_state_bytes_max / 4 * 3
 }
@@ -97,7 +99,7 @@ impl Audits {
         }
     }
 
-    /// Records the estimated size of a database that was opened or fetched. That is no reason to read it all.
+    /// Records the estimated size of a database that was opened or fetched. The interval until the first audit begins now.
     pub(in crate::node) fn record_row_bytes(&mut self, cx: &Context, bytes: u64) {
         self.row_bytes = bytes;
         self.last_started_at.get_or_insert(cx.now);
@@ -150,10 +152,12 @@ impl Audits {
         let work = Work::on_copy(JobResult::Audited(None), move || {
             let row_digest = match row_hasher {
                 Some(hash_rows) => hash_rows(),
+                // A state in memory has no rows.
                 None => Ok(Some(RowDigest::default())),
             };
             match row_digest {
                 Ok(Some(row_digest)) => JobResult::Audited(digest_state(row_digest).ok()),
+                // The reader of the rows was dropped.
                 Ok(None) => JobResult::Audited(None),
                 Err(error) => {
                     JobResult::DatabaseUnreadable { reader: DatabaseReader::Audit, reason: error.message }

@@ -15,6 +15,9 @@ use crate::cluster_state::ledger::Effect;
 use crate::node::divergence::state_hash;
 use crate::node::snapshots::read_back;
 
+/// Bytes of state that are encoded in one unit of simulated effort.
+const ENCODED_BYTES_PER_UNIT: usize = 1024;
+
 /// Changes the state. The error is the message of a failure, after which the state is undefined.
 pub(in crate::node) fn change(
     machine: &mut dyn StateMachine,
@@ -26,7 +29,7 @@ pub(in crate::node) fn change(
         None => effect.perform(context, machine),
     };
     let answer = catch_panic(perform)?.map_err(|error| CallError::new(error.into_message()))?;
-    // Only a command can return the error of a database.
+    // A command returns the error of a database itself. Other effects cannot, so the database is asked.
     if !matches!(effect, Effect::Command(_))
         && let Some(stored) = machine.stored()
     {
@@ -126,7 +129,8 @@ pub(in crate::node) struct HashOutcome {
 pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: HashOptions) -> HashOutcome {
     let HashOptions { version, feature_level, bytes_max, encode_if_small, encode_if_size_unknown } =
         hash_options;
-    let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
+    // After a panic, the size is unknown.
+    let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or(None);
 
     let should_encode = match is_large {
         Some(true) => false,
@@ -140,7 +144,7 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
         Ok(state) => state,
         Err(error) => return HashOutcome { length: None, hash: Err(error) },
     };
-    effort::spend(to_u64(state.len() / 1024));
+    effort::spend(to_u64(state.len() / ENCODED_BYTES_PER_UNIT));
     let length = Some(state.len());
     if state.len() > bytes_max {
         return HashOutcome { length, hash: Ok(None) };

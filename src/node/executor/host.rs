@@ -37,16 +37,17 @@ pub(in crate::node) struct Host<T: ?Sized> {
     initial_state: Option<Result<Bytes, CallError>>,
     /// Whether the pending task has been handed out.
     is_task_handed_out: bool,
+    /// The results of the last task that the node has not used yet.
     results: Results,
-    /// The task of a state machine that stays here, or `None` if it may be lent.
+    /// `Some` if the state machine must stay on this thread, whether or not it has a task.
     local_task: Option<LocalTask>,
     /// Whether the state has changed since its progress was last asked for.
     has_unreported_change: bool,
-    /// Whether a snapshot has replaced the state since then, so that any key may have changed.
+    /// Whether a snapshot has replaced the state since the last call of `progress`, so that any key may have changed.
     is_replaced: bool,
     /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) capture: ResultCapture,
-    /// Whether a call whose panic the node does not catch has not returned yet.
+    /// Set during a call whose panic the node does not catch, so that a panic can be attributed to the state machine.
     pub(in crate::node) is_in_call: Cell<bool>,
     pub(in crate::node) slot: T,
 }
@@ -175,6 +176,7 @@ impl Host<dyn Slot + '_> {
         self.results.frozen_copy.take()
     }
 
+    /// Applies a command, or another effect of an entry, to the state machine, and returns its answer.
     pub(in crate::node) fn change(
         &mut self,
         context: &Context,
@@ -230,13 +232,17 @@ impl Host<dyn Slot + '_> {
         outcome
     }
 
+    /// Returns whether a command makes the state larger.
     pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
         let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.get(), command));
         self.capture.grows(grows);
         grows
     }
 
-    /// Hashes the state at a mark. A recording also gets the hash of the answers: that of a redacted replay would differ.
+    /// Hashes the state at a mark of the [comparison](crate::node::divergence::comparison).
+    ///
+    /// A recording also gets `answers_hash`, and a replay overwrites it with the recorded value, because redacted answers
+    /// have another hash.
     pub(in crate::node) fn hash_state(
         &mut self,
         hash_options: HashOptions,
@@ -251,7 +257,8 @@ impl Host<dyn Slot + '_> {
             }
             (None, None) => calls::hash_state(self.get(), hash_options),
         };
-        let state_hash = hash_outcome.hash.clone().unwrap_or_default();
+        // The error of an unreadable state is recorded beside the hashes.
+        let state_hash = hash_outcome.hash.clone().unwrap_or(None);
         self.capture
             .hashes(Hashes { answers: *answers_hash, state: state_hash }, hash_outcome.hash.as_ref().err());
         hash_outcome

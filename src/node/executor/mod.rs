@@ -60,6 +60,8 @@ const READ_ONLY_CALLS_MAX: usize = 1024;
 const FROZEN_QUERIES_MAX: usize = 32;
 /// Interval at which a call that has not returned is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Rate at which a follower repeats to its leader that it is behind.
+const NOTIFICATIONS_PER_ELECTION_TIMEOUT: u32 = 4;
 /// Time after which any call that has not returned makes the node unfit to lead.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
@@ -116,7 +118,7 @@ pub(super) enum TaskKind {
 struct RunningTask {
     kind: TaskKind,
     started_at: Instant,
-    /// Time at which the node reports that it has not ended.
+    /// Time of the next [`Event::StateMachineBusy`], if the task is still running then.
     next_report_at: Instant,
 }
 
@@ -136,9 +138,9 @@ pub(super) struct Executor {
     /// Queries that run on frozen copies, by the number of their job.
     frozen_queries: SortedMap<JobId, FrozenQuery>,
     last_frozen_job: u64,
-    /// The index by which the lag is measured.
+    /// A committed entry that is not applied yet. The time for which it has waited is the lag.
     pending_index: Option<PendingIndex>,
-    /// The entries that this leader has searched for renewals, which need not wait.
+    /// How far this leader has searched the unapplied entries for session renewals, which need not wait for the state machine.
     pub(super) lookahead: Lookahead,
     /// Time before which this node does not tell its leader again that it is behind.
     next_notification_at: Instant,
@@ -166,7 +168,8 @@ impl Executor {
         Some((kind, elapsed))
     }
 
-    /// Returns whether the log may advance, as long as the state of the state machine stays the same.
+    /// Returns whether the node may apply entries that do not call the state machine: no task changes the state, or needs it at
+    /// the current index.
     pub(super) fn may_apply_without_task(&self) -> bool {
         self.next.is_none() && matches!(self.kind(), None | Some(TaskKind::ReadOnly(_)))
     }
@@ -191,9 +194,9 @@ impl Executor {
 
     /// Takes back the read-only calls that a task has not reached.
     pub(super) fn push_back_unanswered(&mut self, queued_calls: impl DoubleEndedIterator<Item = QueuedCall>) {
-        for queued_calls in queued_calls.rev() {
-            self.on_queued(&queued_calls.call);
-            self.read_only_calls.push_front(queued_calls);
+        for queued_call in queued_calls.rev() {
+            self.on_queued(&queued_call.call);
+            self.read_only_calls.push_front(queued_call);
         }
     }
 
@@ -276,7 +279,8 @@ impl Executor {
         (pending.index > cx.applied).then_some(pending.applicable_since)
     }
 
-    /// Returns whether a new command would wait for long: behind other entries, or behind a call that has not returned.
+    /// Returns whether a new command would wait for long: entries have waited for an election timeout, or the running task has
+    /// taken half of one.
     pub(super) fn is_behind(&self, cx: &Context) -> bool {
         let is_slow = |running: &RunningTask| running.started_at + cx.election_timeout() / 2 <= cx.now;
         self.lag(cx) >= cx.election_timeout() || self.running.as_ref().is_some_and(is_slow)
@@ -284,7 +288,8 @@ impl Executor {
 
     /// Returns the part of the lag that another leader need not have.
     ///
-    /// Slow queries follow their clients, and every node freezes its state in turn. So these count only if they may never return.
+    /// Clients would send slow queries to the next leader, too, and every node freezes its state. So such tasks count only
+    /// after [`STUCK_AFTER`].
     pub(super) fn own_lag(&self, cx: &Context) -> Duration {
         let Some(RunningTask { kind, started_at, .. }) = &self.running else { return Duration::ZERO };
         let duration = cx.now.saturating_since(*started_at);
@@ -324,7 +329,7 @@ impl Part for Executor {
         if self.next_notification_at(cx).is_some_and(|due_at| due_at <= cx.now)
             && let Some(leader) = cx.leader()
         {
-            self.next_notification_at = cx.now + cx.election_timeout() / 4;
+            self.next_notification_at = cx.now + cx.election_timeout() / NOTIFICATIONS_PER_ELECTION_TIMEOUT;
             cx.send_to(leader, PeerMessage::Behind);
         }
     }

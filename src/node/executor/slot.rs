@@ -166,7 +166,9 @@ fn lend<S: StateMachine + Send + 'static>(
     task: ExecutorTask,
 ) -> Work {
     let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
-    Work::with_state_machine(JobResult::Executed { count: 1 }, move |should_continue| {
+    // If the job does not run, there are no results, so the node makes the first call itself.
+    let result_if_not_run = JobResult::Executed { count: 1 };
+    Work::with_state_machine(result_if_not_run, move |should_continue| {
         // This moves the whole loan into the closure, which would otherwise capture only two of its fields.
         let mut loan = loan;
         let completed_count =
@@ -178,7 +180,8 @@ fn lend<S: StateMachine + Send + 'static>(
 /// The type of [`release`].
 type ReleaseFn<S> = fn(Option<S>, Arc<ReturnSlot<S>>, Box<dyn Send>) -> Work;
 
-/// Returns the work that drops a state machine after `dropped_first`. If a job still has it, the later of the two drops it.
+/// Returns the work that drops a state machine after `dropped_first`. If it is lent, it is dropped by this work or by the job
+/// that has it, whichever ends later.
 fn release<S: Send + 'static>(
     machine: Option<S>,
     return_slot: Arc<ReturnSlot<S>>,

@@ -48,13 +48,14 @@ pub(in crate::node) struct Diagnosis {
     next_review_at: Instant,
     /// Durations of the last writes, the latest first.
     write_durations: [Duration; 3],
-    /// Time at which the last one has completed.
+    /// Time at which the last write has completed.
     last_write_at: Instant,
     peers: SortedMap<NodeId, Symptoms>,
     /// Reviews since the node was last ready.
     unready_reviews: u32,
     /// Reviews for which each member has been suspended.
     suspended_reviews: SortedMap<NodeId, u32>,
+    /// The problems that the last review has found.
     problems: Vec<Problem>,
 }
 
@@ -63,7 +64,9 @@ pub(in crate::node) struct Diagnosis {
 struct Symptoms {
     /// Whether a message has arrived since the last review.
     has_sent_message: bool,
+    /// Reviews without a message from the peer.
     silent_reviews: u32,
+    /// Reviews in which this node was connected to the peer, and able to send.
     connected_reviews: u32,
     disconnected_reviews: u32,
     /// Reviews with a message, but without a connection. They need not be consecutive, but a long silence resets them.
@@ -142,7 +145,7 @@ impl Diagnosis {
     ) {
         self.next_review_at = cx.now.next_period(cx.election_timeout());
         if self.last_write_at + cx.election_timeout() * WRITE_TIMES_TTL_REVIEWS <= cx.now {
-            // Only the last write still counts.
+            // Older writes no longer count. With zeros in their place, the disk is slow again only after three more slow writes.
             self.write_durations[1..].fill(Duration::ZERO);
         }
         self.observe_peers(cx);

@@ -71,7 +71,7 @@ struct TemporaryPeer {
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum SeedDialing {
     Needed,
-    /// They stay for a while, so that a node which starts finds a second cluster there.
+    /// The seeds are no longer needed, but stay connected until this time, so that a starting node notices a second cluster there.
     Until(Instant),
     Unused,
 }
@@ -93,8 +93,11 @@ impl Links {
     pub(in crate::node) fn address_of(&self, node: NodeId) -> Option<&PeerName> {
         let answering_addresses =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(address, _)| address);
-        // Prefer a link within this cluster, and then one that is up.
-        answering_addresses.min_by_key(|address| (self.is_foreign(address), self.node_at(address).is_none()))
+        // `false` sorts first, so this prefers a link within this cluster, and then one that is up.
+        answering_addresses.min_by_key(|address| {
+            let is_down = self.node_at(address).is_none();
+            (self.is_foreign(address), is_down)
+        })
     }
 
     /// Returns the address at which `node` is connected.
@@ -235,7 +238,7 @@ impl Links {
         }
     }
 
-    /// Dials the misdirected links that are due again, which resolves their names again. Returns whether there were any.
+    /// Closes and redials the misdirected links that are due, so that their names are resolved again. Returns whether there were any.
     pub(in crate::node) fn redial(&mut self, now: Instant, outputs: &mut VecDeque<Output>) -> bool {
         let due_addresses: Vec<PeerName> = self
             .redial_times
@@ -286,8 +289,14 @@ impl Links {
 
     fn update_ambiguous_nodes(&mut self) {
         let mut seen_nodes = BTreeSet::new();
-        let nodes = self.connected().filter_map(|address| self.node_at(address));
-        self.ambiguous_nodes = nodes.filter(|node| !seen_nodes.insert(*node)).collect();
+        let mut ambiguous_nodes = BTreeSet::new();
+        for node in self.connected().filter_map(|address| self.node_at(address)) {
+            let is_first_link = seen_nodes.insert(node);
+            if !is_first_link {
+                ambiguous_nodes.insert(node);
+            }
+        }
+        self.ambiguous_nodes = ambiguous_nodes;
     }
 
     /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many. Returns whether it

@@ -59,19 +59,22 @@ pub(in crate::node) struct ReplicaHost {
     replicas_in_turn: usize,
     /// Whether all partitions must be passed on, because the metadata or the record of this node was replaced.
     is_metadata_replaced: bool,
-    /// Bytes to delete before the disk has space for records; `None` if it has.
+    /// Bytes to delete before the disk has space for records. `None` if the disk is not full, and `Some(0)` if enough was
+    /// deleted but no snapshot has freed the space yet.
     bytes_to_delete: Option<u64>,
-    /// Index at which enough was deleted. A snapshot at or after it frees the space.
+    /// Applied index at which `bytes_to_delete` reached zero. A snapshot at or after it frees the space.
     freeing_index: Option<LogIndex>,
     /// Time before which this leader does not propose an ID for the cluster again.
     next_id_proposal_at: Instant,
     readers: WaitingReaders,
 }
 
-/// The sender of each request that may wait for records, whose access can end meanwhile.
+/// The senders of the requests that may wait for records. A sender can lose its access meanwhile, so it is checked again.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct WaitingReaders {
+    /// Requests for many partitions.
     exchanges: SortedMap<RequestId, Arc<Sender>>,
+    /// Requests for one partition.
     single_requests: SortedMap<RequestId, (Arc<Sender>, PartitionId)>,
 }
 
@@ -184,8 +187,9 @@ impl ReplicaHost {
                     cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
                 }
                 ReplicaOutput::Propose(alterations) => {
-                    let has_leader = propose_alterations(cx, controller_host, alterations);
-                    has_proposed |= has_leader;
+                    if propose_alterations(cx, controller_host, alterations) {
+                        has_proposed = true;
+                    }
                 }
                 ReplicaOutput::Reply { request, answer } => {
                     let reader = self.readers.single_requests.remove(&request);
@@ -231,6 +235,7 @@ impl ReplicaHost {
         deleted_bytes > 0 || self.waits_for_snapshot()
     }
 
+    /// Passes the changed metadata to the replicas. After this process has registered with a new epoch, they start over.
     pub(in crate::node) fn propagate_metadata_changes(&mut self, cx: &Context) {
         let node_epoch = own_node_epoch(cx);
         let ReplicaHost { replicas: Some(replicas), changed_partitions, is_metadata_replaced, .. } = self
@@ -269,7 +274,7 @@ impl ReplicaHost {
         let access = TopicAccess::of_request(&request);
         match check_records(cx, &sender, access, partition) {
             Ok(()) => {}
-            // Clients of earlier releases can decode this.
+            // Clients of earlier releases can decode a denial only as a `Rejection`.
             Err(PartitionRequestError::Denied(reason)) => {
                 return cx.reject_request(id, Rejection::Denied(reason));
             }
@@ -343,7 +348,7 @@ impl Part for ReplicaHost {
         replicas.handle_timeout(cx.now);
         if must_propose_cluster_id(cx) && self.next_id_proposal_at <= cx.now {
             self.next_id_proposal_at = cx.now + cx.election_timeout();
-            // With 48 bits, every JSON parser keeps the ID in a position exactly.
+            // The ID has only 48 bits, so that every JSON parser reads it exactly.
             let cluster_id = random_cluster_id(cx.seed);
             cx.handle_raft(raft::Input::Note(ControlEntry::Identify(cluster_id).seal(cx.cluster_time())));
         }
@@ -425,7 +430,7 @@ pub(super) fn own_node_epoch(cx: &Context) -> Option<NodeEpoch> {
     is_this_process.then_some(record.epoch)
 }
 
-/// Proposes ISR changes to the controller. Returns `false` if there is no leader. Replicas propose a change again if it is lost.
+/// Proposes ISR changes to the controller. Returns whether they were sent, which needs a leader. Replicas propose a change again if it is lost.
 fn propose_alterations(
     cx: &mut Context,
     controller_host: &ControllerHost,
@@ -464,12 +469,13 @@ fn reply_to_partition_request(
     let reply = Reply::Told(answer);
     let has_records = reply.bulk() > 0;
     if has_records {
+        // A large reply waits for its turn.
         return cx.replies.push(id, ReadRequest::Answered(Box::new(reply)));
     }
     cx.reply(id, reply);
 }
 
-/// Sends the replies to exchanges. The budget for settling has already limited their bytes.
+/// Sends the replies to exchanges at once. [`REPLICAS_PER_TURN`], against which long records count, has limited their size.
 fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut WaitingReaders) {
     while let Some((id, exchanged)) = replicas.poll_exchanged(|id, partition| {
         readers.exchanges.get(&id).is_some_and(|sender| may_still_read(cx, sender, partition))

@@ -30,10 +30,11 @@ pub(in crate::node) struct DiskSpace {
     /// Position at which the next measurement is due.
     next_measurement_position: u64,
     running_measurement: Option<Measurement>,
-    /// The task of that measurement, until the driver takes it.
+    /// The task of the running measurement, until the driver takes it.
     task_for_driver: Option<Upkeep>,
-    /// Results of the last measurement.
+    /// Capacity of the disk at the last measurement. `None` if the store has not reported it.
     capacity: Option<Capacity>,
+    /// Bytes of the queried logs at the last measurement.
     log_sizes: SortedMap<PartitionId, u64>,
     /// The controller's last query, until it is answered.
     query: Option<(NodeId, DiskQuery)>,
@@ -69,7 +70,8 @@ impl DiskSpace {
         self.task_for_driver.take()
     }
 
-    /// Handles the result of that task. Returns the limit for the replicas.
+    /// Handles the result of the measurement, which is `None` if the store has declined it. Returns the position up to which
+    /// the replicas may write, or `None` if that is unknown.
     pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
         let Measurement { start_position, is_for_query } =
             self.running_measurement.take().unwrap_or_default();
@@ -100,7 +102,7 @@ impl DiskSpace {
         self.is_query_waiting = self.capacity.is_some();
     }
 
-    /// Returns the response to that query and its recipient, once it is complete.
+    /// Returns the controller's node and the response to its query, unless the query waits for a measurement.
     pub(in crate::node) fn take_report(
         &mut self,
         replicas: &Replicas,

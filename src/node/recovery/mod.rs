@@ -147,7 +147,8 @@ impl Durable {
     }
 
     /// Plans a forced recovery of `node` from the state of `source`, whose snapshot may be older than the membership of `node`.
-    /// An independent cluster has a new ID.
+    ///
+    /// `origin_and_new_id` has the origin of the new generation, and a new cluster ID if the result is an independent cluster.
     pub(crate) fn survive_from(
         &self,
         source: NodeId,
@@ -166,13 +167,15 @@ impl Durable {
         let mut old_membership = snapshot.membership.clone();
         let mut final_membership = old_membership.of_survivor(node);
         let superseded_by = self.superseded();
-        // The mark of a stop is the last entry.
+        // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
         let unmarked_log =
             if superseded_by.is_some() { &self.entries[..self.entries.len() - 1] } else { &self.entries[..] };
-        let mut entries = Vec::with_capacity(unmarked_log.len() + 2);
+        let new_mark_count = 2;
+        let mut entries = Vec::with_capacity(unmarked_log.len() + new_mark_count);
         for Entry { at, content } in unmarked_log.iter().cloned() {
             let content = match content {
                 Content::Change(change) => {
+                    // An invalid change has no effect.
                     old_membership = old_membership.after(&change, at.term).unwrap_or(old_membership);
                     final_membership = final_membership.with_removed(&old_membership.of_survivor(node));
                     // The change concerns only members that are gone, so an empty entry takes its place.
@@ -245,6 +248,7 @@ impl ForcedRecovery {
     #[cfg(feature = "storage")]
     pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let resumption_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
+        // The mark of the copies takes the position of the resumption mark, which must stay the last entry.
         let copies_mark = marks::encode(marks::COPIES, copies);
         let at = Position { index: resumption_mark.at.index.next(), ..resumption_mark.at };
         self.batch
@@ -406,7 +410,7 @@ fn apply_failure(index: LogIndex, version: u16, error: CallError) -> StateMachin
     StateMachineFailure { index, version, is_restoring: false, message: error.message }
 }
 
-/// Returns a number that the cluster has not assigned before: see the [module](self).
+/// Returns a number that the cluster has not assigned before, if it assigns fewer than `per_second`: see the [module](self).
 fn leap(last_used: u64, wall_clock: WallSeconds, per_second: u64) -> u64 {
     let clock_based_value = u64::from(wall_clock.0).saturating_mul(per_second);
     if clock_based_value > last_used {

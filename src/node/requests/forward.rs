@@ -39,11 +39,13 @@ pub(in crate::node) struct Forwards {
     last_call_number: u64,
     /// Forwarded proposals by call number.
     pending_forwards: SortedMap<u64, PendingForward>,
-    /// Proposals to forward with the next drain, to the leader and in the term of `destination`.
+    /// Proposals to forward when the node next produces its outputs.
     batch: Vec<(CallId, Submitted)>,
+    /// The leader and the term for `batch`. `None` if the batch is empty.
     destination: Option<(NodeId, Term)>,
-    /// Term in which the calls in `received` arrived.
+    /// Term in which the calls in `received_calls` arrived.
     received_term: Term,
+    /// The calls that other nodes have forwarded to this leader, by which it recognizes duplicates.
     received_calls: SortedMap<StoreId, ReceivedCalls>,
 }
 

@@ -28,7 +28,7 @@ impl Submitted {
     ) -> Result<Option<CallerInfo>, Reply> {
         let caller_info = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
         let Proposal::Metadata(command) = &self.proposal else { return Ok(caller_info) };
-        // The topic may be in the log already, with a name that the client may not touch.
+        // An unknown topic may be created by an unapplied entry, with a name that a restricted client may not touch.
         let is_restricted = caller_info.is_some_and(|caller| caller.is_restricted);
         let check_result = match topic_of(command) {
             Some(topic) if is_restricted && cx.metadata().topic(topic).is_none() => {
@@ -66,7 +66,8 @@ impl Submitted {
                 ))
                 .into());
             }
-            // The authorizer would read the command as an earlier version than the one that applies it.
+            // A new version of the state machine is in the log but not applied. The authorizer would interpret the command by the
+            // old version.
             (Proposal::Once { command, .. } | Proposal::Command(command), Some(_))
                 if !command.is_empty() && cx.applied < cx.access.last_activation_index =>
             {
@@ -213,7 +214,8 @@ pub(in crate::node) fn may_still_read(cx: &Context, sender: &Sender, partition: 
         && check_records(cx, sender, TopicAccess::Read, partition).is_ok()
 }
 
-/// Returns the mailbox for a session of exchanges. No client can reach that of another name.
+/// Maps the session number that a client has chosen for its exchanges to an internal one. The keyed hash includes the
+/// principal, so no client can reach the session of another.
 pub(in crate::node) fn mailbox(cx: &Context, sender: &Sender, session: u64) -> u64 {
     let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
     hasher.write(&codec::encode(&sender.principal));

@@ -31,15 +31,18 @@ const SUCCESSOR_WAIT_FACTOR: u32 = 2;
 /// Proposals in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Proposals {
+    /// Commands that wait until the state machines have time for them.
     pub(in crate::node) throttle: Throttle,
     pub(in crate::node) fairness: Fairness,
+    /// Proposals that wait to be appended in one batch.
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index.
     appended: SortedMap<LogIndex, AppendedProposal>,
-    /// Time until which this former leader waits for its successor to commit them.
+    /// Time until which this former leader waits for its successor to commit the appended proposals.
     successor_deadline: Option<Instant>,
     /// Whether the databases were full at the last step.
     were_databases_full: bool,
+    /// Counter from which forwarded proposals get their request IDs.
     last_forwarded_number: u64,
     /// Nodes that wait for an answer, by the request ID that their proposal has here.
     forwarders: SortedMap<RequestId, (NodeId, CallId)>,
@@ -56,7 +59,7 @@ impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_forwarded_number += 1;
-        let id = compat::ids::forwarders(self.last_forwarded_number);
+        let id = compat::ids::forwarded(self.last_forwarded_number);
         self.forwarders.insert(id, (from, call));
         id
     }
@@ -79,7 +82,9 @@ impl Proposals {
         }
     }
 
-    /// Queues the commands that the state machines have time for, and rejects those that are late.
+    /// Queues the throttled commands that the state machines have time for, and rejects those that have waited too long.
+    ///
+    /// `is_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
     pub(in crate::node) fn release_held(
         &mut self,
         cx: &mut Context,
@@ -88,7 +93,8 @@ impl Proposals {
         is_leaving: bool,
     ) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
-        // The commands that wait when the disks become full have not been checked. Their clients retry.
+        // The commands that wait when the disks become full have not been checked for growth, so they are all rejected. Their
+        // clients retry.
         let is_full = full_disk::databases_reject_growth(cx);
         let has_just_filled = is_full && !self.were_databases_full;
         self.were_databases_full = is_full;

@@ -136,7 +136,7 @@ impl RepeatedQueries {
 /// Requests that can be answered, and the limits on their answers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Replies {
-    /// Status requests.
+    /// Status requests, which are answered before those in `queued`.
     status_requests: VecDeque<RequestId>,
     queued: VecDeque<(RequestId, ReadRequest)>,
     /// Bytes of the requests in `queued`.
@@ -172,7 +172,7 @@ impl Replies {
         self.queued.push_back((id, request));
     }
 
-    /// Returns the answer to a command, or `None` if this turn has reached its limit.
+    /// Counts the answer to a command against the limit of this turn, and returns it. Returns `None` if the limit is reached.
     pub(in crate::node) fn charge_to_turn(&mut self, reply: Reply) -> Option<Reply> {
         if reply.bulk() > 0 && self.command_answer_bytes >= APPLIED_BYTES_MAX {
             return None;
@@ -186,7 +186,7 @@ impl Replies {
         Backlog { requests: self.queued.len(), bytes: self.queued_bytes }
     }
 
-    /// Checks that another request may be pending, beside all of these.
+    /// Returns whether the limits allow `request` in addition to the `pending` ones.
     pub(in crate::node) fn has_capacity(
         &self,
         request: &ReadRequest,

@@ -43,7 +43,7 @@ pub(in crate::node) struct Throttle {
     held_commands: VecDeque<HeldCommand>,
     /// Commands that were let through, and are not answered yet, with the disk space that each may take.
     released_disk_bytes_by_id: SortedMap<RequestId, u64>,
-    /// Sum of that disk space.
+    /// Sum of `released_disk_bytes_by_id`.
     released_disk_bytes: u64,
     /// Number of commands that may be let through; `None` before the first measurement.
     window: Option<usize>,
@@ -92,13 +92,14 @@ impl Throttle {
         let window_max = usize::try_from(window_duration_max.as_nanos() / self.cost().as_nanos().max(1))
             .unwrap_or(usize::MAX);
         let window = self.window.unwrap_or(FIRST_WINDOW);
+        // Grow towards twice the commands that are in flight or held, but at most double.
         let wanted_window =
             (self.released_disk_bytes_by_id.len() + self.held_commands.len()).saturating_mul(2);
         let grown_window = wanted_window.clamp(window, window.saturating_mul(2));
         self.window = Some(grown_window.min(window_max).max(WINDOW_MIN));
     }
 
-    /// Takes the next command, if it fits into the window beside the `timer_count` in flight.
+    /// Takes the next command, if the window is open and the database has space for it beside `timer_count` timers in flight.
     pub(super) fn release(&mut self, cx: &Context, timer_count: u32) -> Option<(RequestId, Submitted)> {
         if self.held_commands.is_empty()
             || self.released_disk_bytes_by_id.len() >= self.window.unwrap_or(FIRST_WINDOW)

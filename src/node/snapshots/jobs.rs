@@ -27,7 +27,7 @@ const DECODED_BYTES_PER_UNIT: usize = 20;
 /// The state of the cluster, and that of the state machine.
 pub(in crate::node) type Restored = (ClusterState, Decoded);
 
-/// The job that waits for the driver, and the by-products of earlier ones. No image contains them.
+/// The job that waits for the driver, and the by-products of earlier ones. They are not serialized with the node's state.
 #[derive(Default)]
 pub(in crate::node) struct Jobs {
     /// The job of the snapshot in progress, until the driver takes it.
@@ -140,7 +140,7 @@ impl Jobs {
     }
 }
 
-/// Joins the parts of a state, if it has this checksum. Each part is freed as soon as it is copied.
+/// Concatenates the parts of a state. Returns `None` unless the result has this checksum. Each part is freed as soon as it is copied.
 pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
     let mut state_buffer = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
     for part in parts {

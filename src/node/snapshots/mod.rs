@@ -46,6 +46,8 @@ use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapsho
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// Delay after a snapshot of a leader that could not be used.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+/// While the database is full, a snapshot is due when the log has grown by the disk's reserve divided by this.
+const RESERVE_DIVISOR: u64 = 16;
 /// Space that a command is assumed to take in the log besides its own length, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
@@ -54,7 +56,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 pub(super) enum SnapshotTask {
     /// The state at this position is being encoded.
     Building(Position, Membership),
-    /// The parts of a large snapshot from this leader are being joined and decoded.
+    /// The chunks of a large snapshot from this leader are being concatenated and decoded.
     Joining(NodeId, SnapshotMeta),
     /// A large state is being freed.
     Freeing,
@@ -64,9 +66,9 @@ pub(super) enum SnapshotTask {
     Repairing(LogIndex),
     /// A snapshot that this leader sent in this term is being saved.
     Receiving(NodeId, Term, Snapshot),
-    /// That snapshot is saved, and the state machine is to restore it.
+    /// The leader's snapshot is saved, and the state machine is to restore it.
     Restoring(NodeId, Term, Snapshot),
-    /// That snapshot is restored. It replaces the log as soon as the node knows a leader.
+    /// The leader's snapshot is restored. It replaces the log as soon as the node knows a leader.
     Installing(NodeId, Term, Snapshot),
     /// The record that names the last snapshot is being written. Until it is durable, saving another snapshot could
     /// destroy the one that the record names.
@@ -84,19 +86,20 @@ pub(super) struct Snapshots {
     pub(super) task: Option<SnapshotTask>,
     /// Index of the last state that was read back, if that failed.
     pub(super) unreadable: Option<LogIndex>,
-    /// Whether the disk was full when the node started or measured it. Then the node does without snapshots that fail.
+    /// Whether the disk was full when the node started or measured it. A failed snapshot then does not halt the node.
     is_store_full: bool,
-    /// Last entry that the log still has from when the disk became full. An earlier snapshot says nothing about the space for the state.
+    /// Last index of the log when the disk became full, lowered if the log is truncated. Only a snapshot at or after it shows
+    /// that the state fits on the disk.
     last_index_when_full: LogIndex,
-    /// Whether the log itself had no space at that time. Only the store knows whether a snapshot has freed any.
+    /// Whether the log itself had no space when the disk became full. Only the store knows whether a snapshot has freed any.
     was_log_full: bool,
-    /// The space of the log at that time, until the disk is no longer full.
+    /// The space that commands may still take in the log. `None` if the disk is not full, or the space is unknown.
     space_budget: Option<SpaceBudget>,
-    /// Length of the last state that had no space, in bytes.
+    /// Length of the last state that did not fit on the disk, in bytes. It is 0 if none has failed since space was freed.
     failed_state_bytes: usize,
     /// Time before which no snapshot is begun, because the last one has failed.
     retry_at: Option<Instant>,
-    /// Time between the last two attempts.
+    /// The last delay of [`RETRY_BACKOFF`].
     backoff: Duration,
     /// The last snapshot of a leader that this node could not use.
     refused_snapshot: Option<RefusedSnapshot>,
@@ -118,12 +121,14 @@ struct RefusedSnapshot {
 /// and every write would wait for busy disks and processors. With different ones, a majority is free to go on. The
 /// reversed bits of consecutive IDs are spread evenly.
 fn staggered_first_limit(limit: u64, node: NodeId) -> u64 {
+    // reduction = limit * fraction, where fraction = reversed ID / 2^64 is in [0, 1).
     let reduction = (u128::from(limit) * u128::from(node.value().reverse_bits())) >> u64::BITS;
-    limit - u64::try_from(reduction).unwrap_or_default()
+    limit - u64::try_from(reduction).expect("the reduction is at most the limit")
 }
 
 impl Snapshots {
-    /// Begins with what an earlier process found. On a full disk, the space of deleted data is to be released at once.
+    /// Starts with the disk space that the store reports. On a full disk, a snapshot is wanted at once, to free the space of
+    /// deleted data.
     pub(super) fn start(disk_space: Room, entries: &[Entry]) -> Snapshots {
         let was_log_full = disk_space.missing.is_some();
         let is_store_full = was_log_full || disk_space.lacks_snapshot;
@@ -171,7 +176,7 @@ impl Snapshots {
         self.space_budget.map(SpaceBudget::command_limit)
     }
 
-    /// Counts a command at this index against that space, unless it was in the log at the start.
+    /// Charges a command to the space budget, unless it was already in the log when the disk became full.
     pub(super) fn charge(&mut self, index: LogIndex, length: usize) {
         if let Some(space_budget) = &mut self.space_budget
             && index > self.last_index_when_full
@@ -200,7 +205,7 @@ impl Snapshots {
         }
     }
 
-    /// Records that a command was applied on a full disk, which can only have made the state smaller.
+    /// Shortens the delay before the next attempt if the disk is full. A command that was applied there may have shrunk the state.
     pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
         if self.is_store_full {
             self.retry_at = self.retry_at.map(|retry_at| retry_at.min(now + RETRY_BACKOFF.min));
@@ -248,7 +253,7 @@ impl Snapshots {
         self.refused_snapshot.as_ref().map(|refused| refused.reason.clone())
     }
 
-    /// Forgets that snapshot once the log has brought the node as far.
+    /// Forgets the refused snapshot once the node has applied its index from the log.
     pub(super) fn on_applied(&mut self, applied: LogIndex) {
         if self.refused_snapshot.as_ref().is_some_and(|refused| refused.index <= applied) {
             self.refused_snapshot = None;
@@ -266,7 +271,7 @@ impl Snapshots {
         // Beside a full database, frequent snapshots let the log and the journal reuse their space.
         let database = cx.database.resources;
         let bytes_max = if database.is_full {
-            limits.snapshot_bytes.min(database.reserve / 16)
+            limits.snapshot_bytes.min(database.reserve / RESERVE_DIVISOR)
         } else {
             limits.snapshot_bytes
         };
@@ -310,7 +315,7 @@ impl Snapshots {
         }
     }
 
-    /// Saves a snapshot that this node has built. It has no state if it could not be read back.
+    /// Saves a snapshot that this node has built. An empty state means that the job could not read the state back.
     pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
             // The next round of maintenance reports the error of a database.
@@ -321,8 +326,8 @@ impl Snapshots {
             return self.postpone_snapshot(cx);
         }
         self.record_readable(snapshot.at.index);
-        // While a snapshot is written that has no space, the log has none either. The last attempts only find out whether an
-        // operator has freed some.
+        // A snapshot that does not fit takes the space of the log while it is written. So a state that has not shrunk is saved
+        // only at the longest backoff, to find out whether an operator has freed space.
         let has_failed_before = self.failed_state_bytes > 0;
         let is_as_large_as_failed = has_failed_before && snapshot.state.len() >= self.failed_state_bytes;
         if self.is_store_full && is_as_large_as_failed && self.backoff < RETRY_BACKOFF.max {
@@ -380,7 +385,8 @@ impl Snapshots {
             self.task = None;
             let recorded_index = cx.snapshot.as_ref().map(|snapshot| snapshot.at.index);
             let awaits_store = is_full_for_records || (self.was_log_full && self.space_budget.is_some());
-            if recorded_index >= Some(self.last_index_when_full) && !awaits_store {
+            let proves_space = recorded_index.is_some_and(|index| index >= self.last_index_when_full);
+            if proves_space && !awaits_store {
                 self.is_store_full = false;
                 self.space_budget = None;
             }
@@ -495,7 +501,7 @@ fn entries_to_retain(
     let missing_count_max = missing_counts.iter().copied().max().unwrap_or_default();
     let fitting_count =
         raft.entries_fitting(snapshot_index, missing_count_max, limits.retained_bytes.max(state_bytes));
-    // A part of what a follower lacks would not help it.
+    // A follower needs all entries that it lacks, so followers whose entries do not fit are ignored.
     missing_counts.into_iter().filter(|count| *count <= fitting_count).fold(configured_count, u64::max)
 }
 

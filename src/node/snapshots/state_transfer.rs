@@ -50,7 +50,7 @@ use crate::node::protocol::message::{PeerMessage, StateMessage};
 
 /// Interval between rounds of maintenance.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Size of a chunk, in parts of a snapshot.
+/// Size of a chunk, as a multiple of `limits.snapshot_part_bytes`.
 const PARTS_PER_CHUNK: u64 = 4;
 /// Maximum size of a chunk.
 const CHUNK_BYTES_MAX: u64 = 2 * 1024 * 1024;
@@ -60,7 +60,7 @@ const ATTEMPTS_BEFORE_LEADER: u32 = 3;
 const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// Number of requests without progress after which the node tries a voter other than the leader.
 const ATTEMPTS_BEFORE_OTHER_VOTER: u32 = 12;
-/// Factor of the longest election timeout after which a leader that has committed nothing is taken to need the receiver.
+/// Factor of the longest election timeout after which a leader that has committed nothing counts as stalled.
 const STALLED_FACTOR: u32 = 4;
 
 /// The maintenance of this node's database.
@@ -72,8 +72,9 @@ pub(in crate::node) struct StateTransfer {
     running_round: Option<RoundKind>,
     /// Index of the durable snapshot.
     checkpoint_index: LogIndex,
-    /// Index up to which the database was ahead of the node when it was checked. Queries wait for it.
+    /// Index that the database had reached at its last check. Queries wait until the node has applied it.
     database_index: LogIndex,
+    /// `None` unless this node is fetching its state.
     transfer: Option<Transfer>,
     /// Number of the last request.
     request_number: u64,
@@ -94,19 +95,22 @@ enum RoundKind {
 /// A transfer to this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Transfer {
+    /// Why the local database cannot be used.
     gap: StateGap,
+    /// The node that is asked for chunks. `None` until one is known.
     source: Option<NodeId>,
+    /// The request for the next chunk, as the database has encoded it.
     #[serde(serialize_with = "serialize_request")]
     request: Bytes,
-    /// The answer to it, until a job stores it.
+    /// The response to `request`, until a round stores it.
     chunk: Option<StateChunk>,
-    /// Time at which the request is sent, unless it is answered.
+    /// Time at which `request` is sent or repeated. `None` from the arrival of a chunk until a round has produced the next request.
     next_send_at: Option<Instant>,
-    /// Time at which it was first sent.
+    /// Time at which `request` was first sent. The rate limit counts from then.
     first_sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     attempts: u32,
-    /// Bytes received so far.
+
     received_bytes: u64,
 }
 
@@ -174,7 +178,7 @@ impl StateTransfer {
         }
     }
 
-    /// Ends a round. Returns whether the node has its state again. There is no report if the job could not run.
+    /// Ends a round, which is `None` if its job could not run. Returns whether the node has its state again.
     pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
         let kind = self.running_round.take();
         if kind != Some(RoundKind::Check) {
@@ -224,7 +228,8 @@ impl StateTransfer {
             transfer.attempts = 0;
             transfer.next_send_at = Some(cx.now.max(transfer.first_sent_at + rate_limit_delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
-            // The source does not read a request whose number it has served.
+            // No request is scheduled and no chunk waits: the transfer is new, or the last chunk was of no use.
+            // A changed request needs a new number, or the source would take it for a repetition.
             if has_request_changed && transfer.attempts > 0 {
                 self.request_number += 1;
             }
@@ -282,6 +287,7 @@ impl StateTransfer {
         chunk: Bytes,
     ) {
         let Some(transfer) = &mut self.transfer else { return };
+        // A request is in flight if it was sent at least once, and its repetition is scheduled.
         let is_in_flight = transfer.next_send_at.is_some() && transfer.attempts > 0;
         if !is_in_flight || transfer.source != Some(from) || request_number != self.request_number {
             return;
@@ -359,7 +365,9 @@ impl StateTransfer {
 
 /// Selects a connected voter other than the leader.
 fn other_source(cx: &Context) -> Option<NodeId> {
-    let mut candidates = &cx.links.connected_nodes() & cx.membership()?.voters();
+    let mut candidates = cx.links.connected_nodes();
+    let voters = cx.membership()?.voters();
+    candidates.retain(|node| voters.contains(node));
     candidates.retain(|node| *node != cx.config.id && Some(*node) != cx.leader());
     let random_number = cx.seed.stream("state source", cx.now.as_nanos()).draw();
     if candidates.is_empty() {
@@ -386,7 +394,7 @@ fn send(cx: &mut Context, to: NodeId, message: StateMessage) {
     cx.send_to(to, PeerMessage::StateTransfer(message));
 }
 
-/// Begins a job on the database. A replay has none, and finds the result among its inputs.
+/// Begins a job on the database. The replay of a flight recording has no database, and finds the result among its inputs.
 fn spawn_database_job(
     cx: &mut Context,
     result_if_not_run: JobResult,
@@ -414,7 +422,7 @@ impl Part for StateTransfer {
         }
     }
 
-    /// Distrusts the database until a round that begins after this has checked it.
+    /// Distrusts the database until a new round has checked it. The check of a running round is for the previous snapshot.
     fn handle_restored(&mut self, cx: &mut Context) {
         if cx.is_on_disk {
             cx.lacks_state = true;
@@ -483,7 +491,7 @@ mod tests {
     #[test]
     fn transfer_that_ends_before_it_has_a_source_sends_nothing() {
         let mut cx = leader().core.cx;
-        let mut transfer = StateTransfer { checkpoint: cx.applied, ..StateTransfer::default() };
+        let mut transfer = StateTransfer { checkpoint_index: cx.applied, ..StateTransfer::default() };
         cx.lacks_state = true;
         for gap in [Some(StateGap::Ahead), None] {
             let mut round = Round::default();

@@ -37,7 +37,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::{SnapshotMessage, SnapshotMeta};
 use crate::raft::{self, Position, Refusal, Snapshot};
 
-/// Maximum number of parts in flight to one follower.
+/// Maximum number of chunks in flight to one follower. The released message for a chunk is [`SnapshotMessage::Part`].
 const CHUNKS_IN_FLIGHT_MAX: u64 = 32;
 /// Factor of the longest election timeout after which a silent follower gets a probe.
 const PROBE_TIMEOUT_FACTOR: u32 = 2;
@@ -57,15 +57,16 @@ struct OutgoingTransfer {
     window: Window,
     /// Time of the next probe.
     timeout_at: Instant,
+    /// Number of timeouts since the last progress.
     retries: u32,
-    /// Whether a probe travels behind all parts that are not acknowledged.
+    /// Whether a probe was sent since the last acknowledgement.
     is_probing: bool,
-    /// Time at which a follower that was unreachable is asked what it has.
+    /// Time of an extra probe, after the follower was reported unreachable.
     reconnect_probe_at: Option<Instant>,
 }
 
 impl OutgoingTransfer {
-    /// Sends parts up to the limit of parts in flight. A snapshot is never empty: it begins with the cluster state.
+    /// Sends chunks until the window is full. A snapshot is never empty: it begins with the cluster state.
     fn send_chunks(&mut self, cx: &mut Context, to: NodeId) {
         let window_bytes = to_u64(self.window.limit());
         let chunk_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, to_u64(self.window.chunk_bytes()));
@@ -80,7 +81,7 @@ impl OutgoingTransfer {
         }
     }
 
-    /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
+    /// Sends an empty chunk at the end of the snapshot, to ask a silent follower for an acknowledgement.
     fn probe(&mut self, cx: &mut Context, to: NodeId) {
         self.is_probing = true;
         let meta = self.meta.clone();
@@ -98,18 +99,19 @@ struct IncomingTransfer {
     from: NodeId,
     meta: SnapshotMeta,
     state: Received,
-    /// Parts that have overtaken an earlier one, by offset.
+    /// Chunks that have overtaken an earlier one, by offset.
     early_chunks: SortedMap<u64, SnapshotChunk>,
 }
 
-/// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
+/// The received prefix of a state. It stays in the chunks in which it arrived, so that a copy of the node's state for the
+/// flight recorder can share them.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct Received {
     chunks: Vec<SnapshotChunk>,
     length: u64,
 }
 
-/// Part of a state.
+/// The bytes of one chunk.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct SnapshotChunk(#[serde(serialize_with = "payload::part")] Bytes);
 
@@ -125,7 +127,7 @@ impl Received {
 }
 
 impl IncomingTransfer {
-    /// Adds a part, and those that have overtaken it.
+    /// Appends a chunk and those that have overtaken it, or keeps it for later if it is early itself.
     fn add(&mut self, offset: u64, bytes: &[u8]) {
         let fits = to_u64(bytes.len()) <= self.meta.length.saturating_sub(offset);
         if !fits || bytes.is_empty() || offset < self.state.length {
@@ -151,7 +153,7 @@ enum TransferOutcome {
     Failed,
 }
 
-/// A part of a snapshot that has arrived.
+/// The fields of a [`SnapshotMessage::Part`].
 struct IncomingChunk {
     meta: SnapshotMeta,
     offset: u64,
@@ -183,8 +185,8 @@ impl Transfers {
         self.outgoing.values().map(|outgoing| &outgoing.state)
     }
 
-    /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns false if a later one is needed, because `to`
-    /// is not in it.
+    /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns `false` if a later snapshot is needed, because
+    /// this one does not list `to` as a member.
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
         let is_member = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
         if is_member {
@@ -282,10 +284,11 @@ impl Transfers {
         }
         let answers_probe = core::mem::take(&mut outgoing.is_probing);
         if answers_probe && received_bytes == outgoing.acknowledged_bytes {
+            // The probe has arrived but the chunks before it have not, so they are sent again.
             outgoing.sent_bytes = received_bytes;
         }
         if received_bytes > outgoing.acknowledged_bytes || received_bytes == outgoing.meta.length {
-            // What an earlier leader has sent says nothing about this link.
+            // Bytes beyond `sent_bytes` may come from an earlier leader, so they must not enlarge the window.
             let delivered_bytes =
                 received_bytes.min(outgoing.sent_bytes).saturating_sub(outgoing.acknowledged_bytes);
             outgoing.window.acknowledge(cx.now, to_usize(delivered_bytes));
@@ -365,8 +368,8 @@ impl Transfers {
         self.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
     }
 
-    /// Takes a snapshot that is received completely, unless another one is in progress. Drops the parts of one that
-    /// is not needed any more.
+    /// Takes the sender, the metadata and the chunks of a complete snapshot, unless another snapshot is in progress. Drops the
+    /// chunks of a snapshot that is not needed any more.
     pub(in crate::node) fn take_complete(
         &mut self,
         cx: &mut Context,
@@ -385,7 +388,7 @@ impl Transfers {
         if snapshots.task.is_some() {
             return None;
         }
-        // It has arrived while the one before was being restored.
+        // The previous snapshot may have been refused while this one was arriving.
         if snapshots.is_refusing_snapshots(cx.now) {
             self.discard_incoming(cx);
             return None;
@@ -429,7 +432,7 @@ impl Part for Transfers {
             .map(|(node, _)| *node)
             .collect();
         for node in timed_out {
-            let outgoing = self.outgoing.get_mut(&node).expect("only its own turn ends a transfer");
+            let outgoing = self.outgoing.get_mut(&node).expect("the loop ends only the current transfer");
             if outgoing.retries >= RETRIES_MAX {
                 self.end_transfer(cx, node, TransferOutcome::Failed);
                 continue;
@@ -458,7 +461,7 @@ impl Part for Transfers {
         self.outgoing.retain(|node, _| membership.contains(*node));
     }
 
-    /// Asks a follower what it has, as soon as it would know its leader again after a restart.
+    /// Schedules a probe after two heartbeats, by which time a follower that has restarted knows its leader again.
     fn handle_unreachable(&mut self, cx: &mut Context, to: NodeId) {
         if let Some(outgoing) = self.outgoing.get_mut(&to) {
             outgoing.reconnect_probe_at = Some(cx.now + cx.config.timing.heartbeat_interval * 2);
@@ -470,6 +473,7 @@ fn probe_timeout(cx: &Context) -> Duration {
     cx.election_timeout() * PROBE_TIMEOUT_FACTOR
 }
 
+/// Frees the state of an ended transfer, unless the latest snapshot shares it.
 fn discard_outgoing(cx: &mut Context, outgoing: OutgoingTransfer) {
     if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.meta.at) {
         cx.discard(outgoing.meta.length, outgoing.state);

@@ -45,12 +45,14 @@ use crate::raft::{self, SoftState};
 const MARK_DELAY: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would delay commands.
 const STATE_BYTES_MAX: usize = 256 * 1024;
-/// Multiple of that size up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
+/// Multiple of [`STATE_BYTES_MAX`] up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
 const MEASURED_SIZE_FACTOR_MAX: usize = 16;
-/// Number of marks that may cost as much as encoding one state of that size, on average.
+/// An oversized state is encoded at most at the rate of [`STATE_BYTES_MAX`] bytes in this many marks.
 const MARKS_PER_STATE: usize = 4;
 /// Number of marks that wait for the leader's hashes.
 const MARKS_MAX: usize = 8;
+/// Initial value of the running hash of answers.
+const HASH_OF_NO_ANSWERS: u64 = 0;
 
 fn state_bytes_max() -> usize {
     Knob::ComparedBytes.or(STATE_BYTES_MAX)
@@ -61,7 +63,7 @@ fn state_bytes_max() -> usize {
 pub(in crate::node) struct Comparison {
     /// Hash of all answers since the last mark; `None` if the node has not applied all of these commands.
     pub(in crate::node) answers: Option<u64>,
-    /// The commands that it has applied before its first mark. Nodes begin at different ones, so only tests compare these.
+    /// Hash of the answers before this node's first mark. Nodes begin at different commands, so only tests compare it.
     #[serde(skip)]
     pub(super) first_answers: Option<FirstAnswers>,
     /// Whether there may have been a command since the last mark.
@@ -72,9 +74,9 @@ pub(in crate::node) struct Comparison {
     pub(in crate::node) marks: VecDeque<MarkHashes>,
     /// Index of the last mark at which the state was encoded.
     measured_index: LogIndex,
-    /// Length of that encoding in bytes.
+    /// Length of the state at `measured_index`, in bytes.
     measured_bytes: usize,
-    /// Number of marks since then.
+    /// Number of marks since `measured_index`.
     unmeasured_marks: usize,
     /// Time at which this leader appends the next mark.
     next_mark_at: Option<Instant>,
@@ -114,8 +116,11 @@ impl Comparison {
         if let Some(hash) = &mut self.answers {
             *hash = xxh3_64_with_seed(answer, *hash ^ index.value());
         } else {
-            let FirstAnswers { from, hash, .. } =
-                self.first_answers.unwrap_or(FirstAnswers { from: index, until: index, hash: 0 });
+            let FirstAnswers { from, hash, .. } = self.first_answers.unwrap_or(FirstAnswers {
+                from: index,
+                until: index,
+                hash: HASH_OF_NO_ANSWERS,
+            });
             self.first_answers = Some(FirstAnswers {
                 from,
                 until: index,
@@ -185,7 +190,7 @@ impl Comparison {
     ) {
         self.marks.push_back(MarkHashes { previous: self.last_mark_index, index: mark_index, hashes });
         self.last_mark_index = mark_index;
-        self.answers = Some(0);
+        self.answers = Some(HASH_OF_NO_ANSWERS);
         self.is_mark_due = false;
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
@@ -193,7 +198,8 @@ impl Comparison {
         publish(cx, binary_versions, mark_index, hashes);
     }
 
-    /// Compares the hashes of a leader with those of this node.
+    /// Compares the hashes of a leader with those of this node. `leader_versions` are the oldest and the latest version that
+    /// the leader's binary supports.
     pub(in crate::node) fn compare_hashes(
         &mut self,
         cx: &mut Context,

@@ -38,13 +38,16 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 pub(in crate::node) struct Verdict {
     /// The oldest and the latest version that this node's binary supports.
     supported_versions: (u16, u16),
+    /// The recent marks and the last audit, by their indexes in the log.
     rounds: SortedMap<LogIndex, Round>,
     last_audit_index: LogIndex,
     /// Index of the last round that has decided whether this node is outvoted.
     decided_index: LogIndex,
+    /// Whether a quorum has contradicted this node at `decided_index`. The method of this name says whether that takes effect.
     is_outvoted: bool,
     /// The members that were outvoted according to their last poll or reply.
     outvoted_peers: BTreeSet<NodeId>,
+    /// `None` unless a round is disputed, or this node is outvoted.
     next_poll_at: Option<Instant>,
 }
 
@@ -61,7 +64,7 @@ struct Round {
 struct LeaderClaim {
     hashes: Hashes,
     applied_at: Instant,
-    /// Whether this node had caught up by then.
+    /// Whether this node had caught up when it applied the claim.
     was_in_service: bool,
 }
 
@@ -73,7 +76,7 @@ enum PollKind {
 
 impl Verdict {
     pub(in crate::node) fn start(rules: &Rules) -> Verdict {
-        Verdict { supported_versions: rules.supported_versions().into_inner(), ..Verdict::default() }
+        Verdict { supported_versions: rules.versions().into_inner(), ..Verdict::default() }
     }
 
     /// Returns whether this node is outvoted, and a quorum of the others can serve in its place.
@@ -175,10 +178,13 @@ impl Verdict {
         }
         let Some(membership) = cx.membership() else { return };
         let Some(own_hashes) = round.hashes.get(&cx.config.id) else { return };
-        // Equal answers do not show that an earlier difference has left the state.
+        // Equal answers do not show that an earlier divergence of the state is gone, so a later round must compare the states.
         let confirms_own_state = |peer_hashes: &Hashes| {
-            round.agree(own_hashes, peer_hashes) == Some(true)
-                && (index == self.decided_index || round.compare_states(own_hashes, peer_hashes).is_some())
+            if round.agree(own_hashes, peer_hashes) != Some(true) {
+                return false;
+            }
+            let are_states_comparable = round.compare_states(own_hashes, peer_hashes).is_some();
+            index == self.decided_index || are_states_comparable
         };
         if round.is_outvoting(own_hashes, membership) {
             self.is_outvoted = true;
@@ -223,6 +229,7 @@ impl Round {
         }
     }
 
+    /// Returns whether two states are equal, or `None` if their hashes are missing or not comparable.
     fn compare_states(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         state_hash::same_content(first.state?, second.state?, self.feature_level)
     }
@@ -242,6 +249,7 @@ impl Round {
         })
     }
 
+    /// Returns whether the leader's claim or a member contradicts this node.
     fn is_disputed(&self, cx: &Context) -> bool {
         let Some(own_hashes) = self.hashes.get(&cx.config.id) else { return false };
         if self.unsupported_claim(cx).is_some() {
@@ -251,7 +259,7 @@ impl Round {
         opponents.iter().any(|node| cx.is_member(*node))
     }
 
-    /// Returns the leader's hashes if they contradict this node, but none of the other voters.
+    /// Returns the leader's claim if this node disagrees with it, and no other voter is known to disagree.
     fn unsupported_claim(&self, cx: &Context) -> Option<LeaderClaim> {
         let claim = self.leader_claim?;
         let membership = cx.membership()?;

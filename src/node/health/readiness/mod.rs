@@ -60,7 +60,7 @@ const VALID_INTERVALS: u32 = 6;
 /// Number of intervals without progress after which the copies that a node waits for count as stalled.
 const STALL_INTERVALS: u32 = 20;
 
-/// The probes of this node, and the progress of the copies that it waits for.
+/// The probes of this node, and the progress of the *copies* that it waits for: partition replicas that are catching up.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Readiness {
     /// Time of the next probe.
@@ -68,8 +68,9 @@ pub(in crate::node) struct Readiness {
     target: Option<CatchUpTarget>,
     /// Time of the last probe whose index this node applied in time.
     caught_up_probe_at: Option<Instant>,
-    /// Time at which the copies are compared next.
+    /// Time at which the progress of the copies is next compared with `awaited_copies`.
     next_progress_check_at: Instant,
+    /// `None` unless the node is unready because it waits for copies.
     awaited_copies: Option<AwaitedCopies>,
 }
 
@@ -122,6 +123,7 @@ impl Readiness {
         }
     }
 
+    /// Begins to wait for the leader's commit index, which is `None` if the leader has not committed in its term yet.
     fn set_target(&mut self, cx: &Context, index: Option<LogIndex>, probed_at: Instant) {
         // A busy leader is always ahead again, so the earlier target stays while it can be reached in time.
         let has_pending_target =
@@ -169,7 +171,7 @@ impl Readiness {
         let is_being_copied = |partition: &Partition| {
             partition.adding().any(|node| metadata.is_active(node) && !partition.in_sync.contains(&node))
         };
-        // A full store would hide the copies behind another reason.
+        // With a full store, the check would return `DiskFull` instead of the number of replicas.
         let is_store_full = false;
         match self.check_conditions(cx, is_store_full) {
             Err(NotReady::OutOfSync(lagging_replicas)) => Some(to_usize(lagging_replicas)),
@@ -233,8 +235,8 @@ impl Readiness {
 
     /// Returns until when this node can claim that its state is current. `None` if it no longer can.
     ///
-    /// The proofs of a healthy follower are at most two slow probes apart, which also outlasts an election. A leader needs
-    /// no proof, but may be deposed soon.
+    /// The claim lasts for twice [`lag_max`] after the last successful probe. The successful probes of a healthy follower are
+    /// no further apart, and that time also outlasts an election. A leader needs no probe, but may be deposed soon.
     pub(in crate::node) fn current_until(&self, cx: &Context) -> Option<Instant> {
         let proved_at = if cx.is_leader() { cx.now } else { self.caught_up_probe_at? };
         let valid_until = proved_at + lag_max(cx) * 2;
@@ -352,6 +354,7 @@ fn probe_interval(cx: &Context) -> Duration {
     cx.election_timeout().max(INTERVAL_MIN)
 }
 
+/// Returns the time within which a node must apply the commit index of a probe.
 fn lag_max(cx: &Context) -> Duration {
     probe_interval(cx) * LAG_INTERVALS
 }

@@ -56,8 +56,9 @@ const ACTIVITY_TIMEOUT_FACTOR: u32 = 2;
 pub(in crate::node) struct MemberTracker {
     /// The members and the suspended nodes, in this leadership.
     progress: SortedMap<NodeId, MemberProgress>,
-    /// Time of the next review of the learners.
+    /// Time of the next review of the learners. `None` unless this node leads, and has learners or an enrollment to review.
     next_review_at: Option<Instant>,
+    /// The leadership transfer that an operator has requested.
     hand_over: Option<PendingHandOver>,
 }
 
@@ -143,7 +144,7 @@ impl MemberTracker {
         self.active_members(cx).into_iter().filter(|node| !cx.is_fetching(*node)).collect()
     }
 
-    /// Returns the problem of a leader that needs a voter without its state for a quorum.
+    /// Returns a problem if this leader has no quorum of acknowledging voters while a voter is still fetching its state.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
         if !cx.is_leader() {
             return None;
@@ -193,7 +194,8 @@ impl MemberTracker {
         self.acknowledging_members(cx).into_iter().filter(is_caught_up).collect()
     }
 
-    /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
+    /// Returns a ready learner that is listed with this role. A learner that replaces a voter is skipped: it is promoted when
+    /// that voter is retired.
     fn ready_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
         if !cx.has_applied_decisions() {
             return None;
@@ -282,12 +284,13 @@ impl MemberTracker {
             return cx.reject_request(id, Rejection::Denied(reason));
         }
         let change = Change::one(Step::AddLearner(node));
-        // The listing of a suspended member may name the disk that it has lost.
+
         let listing = match cx.member_record(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(recorded_listing) if !is_suspended(cx, node) => {
                 Listing { votes: recorded_listing.votes && votes, ..recorded_listing.clone() }
             }
+            // The listing of a suspended member is replaced, because it may name the disk that the member has lost.
             Some(_) | None => Listing::unclaimed(address, votes),
         };
         match self.check_change(cx, proposals, &change).and_then(|()| append_listing(cx, node, listing)) {
@@ -362,7 +365,8 @@ impl MemberTracker {
         Ok(())
     }
 
-    /// Checks that a change removes no active member with a partition of which no active member of `next_membership` has a complete copy.
+    /// Checks that a change loses no partition: for each partition of an active member that leaves, an active member of
+    /// `next_membership` must have a complete copy.
     fn check_copies(
         &self,
         cx: &Context,
@@ -386,9 +390,10 @@ impl MemberTracker {
                 let inactive_replica = partition.and_then(|partition| {
                     partition.replicas.iter().find(|replica| !active_members.contains(replica))
                 });
-                let preceding_advice = inactive_replica.map_or_else(String::new, |inactive_replica| {
-                    format!("start or remove node {inactive_replica}, and then ")
-                });
+                let preceding_advice = match inactive_replica {
+                    Some(inactive_replica) => format!("start or remove node {inactive_replica}, and then "),
+                    None => String::new(),
+                };
                 return Err(Rejection::OnlyCopy(format!(
                     "no running node but node {node} has a complete copy of partition {partition_number} of topic {topic:?}; {preceding_advice}run \
                      `node drain {node}`, or delete the topic"
@@ -417,7 +422,7 @@ impl MemberTracker {
         cx.reject_request(id, rejection);
     }
 
-    /// Returns the wanted voter if it is active, or by default the best successor.
+    /// Returns `requested_node` if it is an active voter that may take over. Without a request, returns the best successor.
     pub(in crate::node) fn successor(&self, cx: &Context, requested_node: Option<NodeId>) -> Option<NodeId> {
         let membership = cx.membership()?;
         match requested_node {
@@ -438,9 +443,8 @@ impl MemberTracker {
 
     /// Returns the active voters whose logs are caught up, the fittest first.
     pub(in crate::node) fn caught_up_successors(&self, cx: &Context) -> Vec<NodeId> {
-        let successors =
-            cx.membership().map(|membership| self.successors(cx, membership)).unwrap_or_default();
-        successors
+        let Some(membership) = cx.membership() else { return Vec::new() };
+        self.successors(cx, membership)
             .into_iter()
             .filter(|progress| progress.matched >= cx.reports.caught_up_index)
             .map(|progress| progress.node)
@@ -463,11 +467,14 @@ impl MemberTracker {
         successors.sort_by_key(|Progress { node, matched, .. }| {
             let fitness = cx.fitness_of(*node);
             let is_behind = *matched < cx.reports.caught_up_index;
+            // Only a leader has commands that wait.
             let queued_commands = 0;
             let is_unfit = fitness.unfitness(&cx.config.timing, queued_commands).is_some();
             let delay_if_unfit = is_unfit.then(|| fitness.delay(queued_commands));
-            // First the voters that are caught up, and among them the fit ones. Then the highest priority, log and ID.
-            (is_behind, delay_if_unfit, Reverse((fitness.priority, *matched, *node)))
+            let highest_first = Reverse((fitness.priority, *matched, *node));
+            // Voters that are caught up come first. Among them, the fit ones (`None`) precede the unfit ones, which are
+            // ordered by their delay.
+            (is_behind, delay_if_unfit, highest_first)
         });
         successors
     }
@@ -565,22 +572,29 @@ impl MemberTracker {
             .admissions
             .keys()
             .filter(|node| membership.is_voter(**node) || ready_learners.contains(node));
-        let mut successions = joined_nodes
-            .flat_map(|node| enrollment.predecessors(*node).map(|predecessor| (*node, predecessor)));
-        successions.find_map(|(node, predecessor)| self.retirement_of(cx, predecessor, node))
+        for &successor in joined_nodes {
+            for predecessor in enrollment.predecessors(successor) {
+                if let Some(change) = self.retirement_of(cx, predecessor, successor) {
+                    return Some(change);
+                }
+            }
+        }
+        None
     }
 
     /// Returns the change that retires a silent member, and passes its vote to its successor.
     fn retirement_of(&self, cx: &Context, predecessor: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
         if self.progress.get(&predecessor).is_some_and(|progress| progress.suspended_since.is_some()) {
-            // It has no data left, and a joining node has taken its place.
+            // The predecessor is suspended, so it has no data left.
             let change = Change::one(Step::Remove(predecessor));
             return self.preserves_quorum(cx, &change).then_some(change);
         }
-        if predecessor == cx.config.id
-            || cx.now < self.activity(predecessor)?.last_message_at + retirement_delay()
-        {
+        if predecessor == cx.config.id {
+            return None;
+        }
+        let last_message_at = self.activity(predecessor)?.last_message_at;
+        if cx.now < last_message_at + retirement_delay() {
             return None;
         }
         let removal_or_demotion = if !has_last_copy(cx, predecessor) {
@@ -658,7 +672,7 @@ fn activity_timeout(cx: &Context) -> Duration {
     cx.election_timeout() * ACTIVITY_TIMEOUT_FACTOR
 }
 
-/// Checks that a node has announced itself, and is listed as voting or as a standby.
+/// Checks that a node is listed with this role, and has claimed its listing by announcing itself.
 fn is_listed_as(cx: &Context, node: NodeId, role: ListedRole) -> bool {
     let votes = role == ListedRole::Voter;
     cx.member_record(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
@@ -682,7 +696,7 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
             None => Listing { address, token: Token::default(), votes: is_voter },
         };
         if append_listing(cx, node, listing).is_err() {
-            // The member announces itself again.
+            // The member repeats its announcement, and the leader then tries again.
             return;
         }
     }
@@ -716,7 +730,7 @@ fn append_listed_roles(
     Ok(())
 }
 
-/// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
+/// Appends a listing to the log, unless the directory has it already. Returns [`Rejection::Busy`] if the log does not accept it.
 fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
     if cx.has_applied_decisions() && cx.member_record(node) == Some(&listing) {
         return Ok(());
@@ -752,7 +766,7 @@ fn reply_handed_over(cx: &mut Context, id: RequestId) {
     cx.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
 }
 
-/// Checks that a voter has the right state, and would not have to step down with the commands that it has just accepted.
+/// Checks that the state of a voter has not diverged, and that no unapplied entry takes its vote away.
 fn may_take_over(cx: &Context, node: NodeId) -> bool {
     !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.is_losing_vote(node))
 }

@@ -482,7 +482,7 @@ fn leader_never_retires_itself() {
     for member in [2, 3] {
         node.core.state.member_tracker.record_message(&node.core.cx, id(member));
     }
-    assert_eq!(node.core.state.member_tracker.retire(&node.core.cx, id(1), id(3)), None);
+    assert_eq!(node.core.state.member_tracker.retirement_of(&node.core.cx, id(1), id(3)), None);
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(in crate::node) struct JoinState {
     last_challenge_number: u64,
     /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
     challenges: SortedMap<NodeId, CallId>,
-    /// Number of members that were dialled so far to find the cluster.
+    /// Number of members that were dialled so far to find the cluster. It rotates the choice of the next ones.
     dialled_count: usize,
     /// Members that have reported the removal of this node.
     removal_reported_by: BTreeSet<NodeId>,
@@ -81,10 +81,14 @@ struct SnapshotSource {
 #[derive(Debug, PartialEq)]
 pub(in crate::node) enum JoinStep {
     Nothing,
+    /// Write this listing of the node to the directory.
     List(Listing),
+    /// Add the node as a learner.
     Change(Change),
+    /// Suspend the member, whose disk is damaged.
     Suspend,
     SendSnapshot,
+    /// Transfer the leadership, because a suspended node can be added again only in a later term.
     HandOver,
     Refuse(Refusal),
 }
@@ -126,7 +130,8 @@ impl JoinState {
 
     /// Stops the announcements if a new connection has ended the need for them.
     pub(in crate::node) fn on_connected(&mut self, cx: &Context) {
-        if self.next_announcement_at.is_some() {
+        let is_announcing = self.next_announcement_at.is_some();
+        if is_announcing {
             self.update_announcement_schedule(cx);
         }
     }
@@ -203,6 +208,7 @@ impl JoinState {
                 self.snapshot_source =
                     first_index_min.map(|index_min| SnapshotSource { leader: from, index_min })
             }
+            // The announcements repeat this challenge already.
             Notice::Prove(challenge) if self.challenge_to_answer == Some(challenge) => {}
             Notice::Prove(challenge) => {
                 self.challenge_to_answer = Some(challenge);
@@ -303,7 +309,8 @@ fn reached_leader(cx: &Context) -> Option<NodeId> {
     cx.leader().filter(|leader| *leader == cx.config.id || cx.links.connected_address_of(*leader).is_some())
 }
 
-/// Answers the announcement of a node. Returns `true` instead if this node leads, and so has to take the [next step](next_join_step).
+/// Handles the announcement of a node. Returns whether the caller has to take the [next step](next_join_step), which is the
+/// case if this node leads and the sender was not removed. Otherwise this function responds itself.
 pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_removed = cx.was_removed(from);
@@ -382,7 +389,7 @@ pub(in crate::node) fn next_join_step(
             return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
         }
         match compatibility {
-            // The node announces itself again.
+            // The versions of its binary are not known yet. The node will repeat its announcement.
             None => return JoinStep::Nothing,
             Some(Err(error)) => {
                 return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() });
@@ -398,6 +405,7 @@ pub(in crate::node) fn next_join_step(
             Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason: error.to_string() }),
         };
     }
+    // `None` accepts any disk: an operator has added the node, and no disk has claimed the listing yet.
     let expected_token = match recorded_listing {
         Some(recorded) => recorded.claimed_by(),
         // An initial member that is not listed yet has the default token.
@@ -431,7 +439,8 @@ fn join_step_for_other_disk(
         let reason = "without this node, the live voters do not form a quorum".to_owned();
         return JoinStep::Refuse(Refusal::NotTakenIn { peer: own_id, reason });
     }
-    let acknowledging_peers = &active_peers & &tracker.acknowledging_members(cx);
+    let acknowledging_peers: BTreeSet<NodeId> =
+        active_peers.intersection(&tracker.acknowledging_members(cx)).copied().collect();
     if !raft.membership().is_quorum(&acknowledging_peers) {
         return JoinStep::Nothing;
     }

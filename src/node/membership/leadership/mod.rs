@@ -73,7 +73,9 @@ const DOUBLINGS_MAX: u32 = 5;
 /// This node's priority, and what it has observed about its own fitness and that of its rivals.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Leadership {
+    /// The configured preference for this node as the leader. Higher is preferred, and 0 is no preference.
     pub(in crate::node) priority: u8,
+    /// Which members answer this node and the other voters.
     pub(in crate::node) reach: Reach,
     next_review_at: Instant,
     /// Whether the last review found that another voter should campaign first.
@@ -94,7 +96,7 @@ struct Probation {
     remembered_until: Instant,
     /// Number of times that the length has doubled.
     doublings: u32,
-    /// Delay for which the node has resigned.
+    /// The [delay](Fitness::delay) of this node when it resigned for being slow, or zero. It reports at least this on probation.
     resignation_delay: Duration,
     /// Whether it has resigned because it missed a member.
     was_cut_off: bool,
@@ -134,6 +136,7 @@ impl Leadership {
         let may_take_over = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.priority > 0;
         self.reach.review(cx, has_priority, may_take_over);
+        // The priority is reported only in the last case.
         let own_fitness = if is_on_probation {
             Fitness { delay_min: self.probation.resignation_delay, ..measured_fitness }
         } else if self.reach.is_below_leader(cx) {
@@ -214,7 +217,7 @@ impl Leadership {
             self.outranked_reviews_by_rival.get(node).is_some_and(|reviews| *reviews >= required_reviews)
         };
         let Some(successor) = successors.into_iter().find(has_outranked_long_enough) else { return };
-        // An older report may be that of an earlier process. A fit leader can wait for the next one.
+        // An old fitness report may be from an earlier process of the successor. A fit leader can wait for the next one.
         if own_unfitness.is_none() && !cx.has_just_reported(successor) {
             return;
         }
@@ -224,7 +227,7 @@ impl Leadership {
         self.probation.resignation_delay =
             if is_slow { own_fitness.delay(queued_commands) } else { Duration::ZERO };
         self.probation.was_cut_off = is_cut_off;
-        // To yield to a higher priority is no failure.
+        // A fit leader yields only to a higher priority, so no probation follows.
         self.is_contending = unfitness.is_some();
         cx.emit_event(Event::Resigning { to: successor, unfitness });
         cx.handle_raft(raft::Input::HandOver(successor));

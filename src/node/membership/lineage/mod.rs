@@ -149,7 +149,8 @@ impl Lineages {
     ) -> GreetingOutcome {
         let Some(own_lineage) = cx.lineage() else { return GreetingOutcome::Nothing };
         if cx.is_name_revoked(from) {
-            // An operator may have revoked a lost member. After a restore, only an answer stops that node.
+            // The sender may be a revoked member from before a restore. It halts only if it learns of the later generation, so it
+            // still gets an answer.
             let is_left_behind = greeting.lineage != own_lineage && own_lineage.continues(&greeting.lineage);
             if is_left_behind && !greeting.is_response {
                 answer_greeting(cx, from, greeting);
@@ -169,7 +170,7 @@ impl Lineages {
         if !has_own_lineage {
             self.record_foreign(cx, from, greeting);
         } else if self.is_known_as_foreign(cx, from) {
-            // Nothing else shows which of the two nodes with this ID is to be dialled.
+            // A foreign node has the same ID as the sender, so only the greeting shows which address to dial.
             cx.add_temporary_peer(from, &greeting.address);
         }
         if !greeting.is_response {
@@ -211,7 +212,8 @@ impl Lineages {
         }
     }
 
-    /// Returns a node of another lineage, or a former member that still runs. A test system hides neither.
+    /// Returns the problem about a node of another lineage, or about a former member that still runs. An independent cluster,
+    /// such as a test system, comes last, so that it does not hide the others.
     pub(in crate::node) fn problem(&self, cx: &Context) -> Option<Problem> {
         self.foreign_node_problem(cx, Relation::Related)
             .or_else(|| former_member_problem(cx))
@@ -285,6 +287,7 @@ fn answer_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
     }
 }
 
+/// Sends a greeting over the link to `address`. It is a response if `responds_to` is given, and otherwise a request.
 fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds_to: Option<&Greeting>) {
     let Some(lineage) = cx.lineage() else { return };
     let greeting = Greeting {
@@ -317,8 +320,8 @@ fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting)
     counts_this_node_as_member && is_this_cluster_unrestored && has_same_bootstrap
 }
 
-/// Checks whether `node` is this node, or is connected or a temporary peer at another address than `address`, unless that
-/// has answered with another lineage.
+/// Returns whether `node` needs no link at `address`: it is this node, or it is connected or a temporary peer at another
+/// address, at which no other lineage has answered.
 fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
     let mut routes = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
     node == cx.config.id || routes.any(|route| route != address && !cx.links.is_foreign(route))

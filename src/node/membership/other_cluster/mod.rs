@@ -62,7 +62,7 @@ pub(in crate::node) struct OtherClusters {
     foreign_nodes: SortedMap<NodeId, ForeignNode>,
     /// Leaders that this node has heard within the last election timeout, and does not know.
     unknown_leaders: SortedMap<NodeId, Observation>,
-    /// What this node's leader has reported about a cluster with other initial voters.
+    /// The report of this node's leader that a cluster with other initial voters is older than this one.
     older_cluster_report: Option<OlderClusterReport>,
     /// Earliest time at which this leader repeats such a report.
     next_report_at: Instant,
@@ -75,7 +75,7 @@ struct OlderClusterReport {
     expires_at: Instant,
 }
 
-/// The time for which another cluster has had a leader, as that leader has reported it.
+/// The age of another cluster, as its leader has reported it. The age is the time for which a cluster has had a leader.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct ReportedAge {
     age: ClusterTime,
@@ -83,6 +83,7 @@ struct ReportedAge {
 }
 
 impl ReportedAge {
+    /// Extrapolates the age to `now`.
     fn at(self, now: Instant) -> ClusterTime {
         self.age.after(now.saturating_since(self.received_at))
     }
@@ -107,7 +108,7 @@ impl Observation {
 /// Node of another cluster, and what is known of that cluster.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 enum ForeignNode {
-    /// The cluster has other initial voters.
+    /// The cluster has these initial voters, which differ from those of this one. Its age is `None` until its leader reports it.
     OtherInitialVoters(VoterSet, Option<ReportedAge>),
     /// The cluster has the same initial voters, and is the older one.
     Older,
@@ -119,7 +120,7 @@ enum ForeignNode {
     Uncompared(VoterSet),
 }
 
-/// Checks that only members send each other such a message.
+/// Returns whether a message is of a kind that only members of one cluster send each other.
 pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Raft(_)
@@ -226,7 +227,8 @@ impl OtherClusters {
         }
     }
 
-    /// Checks that a node has not recorded other initial voters on this disk. As a member, it would take this cluster for another one.
+    /// Checks that `node` has not begun to join a cluster with other initial voters on the disk with this token. As a member,
+    /// it would take this cluster for another one.
     pub(in crate::node) fn check_joining(
         &self,
         cx: &Context,
@@ -241,7 +243,7 @@ impl OtherClusters {
         Ok(())
     }
 
-    /// Checks whether a message between members comes from another cluster, or may do so.
+    /// Returns whether a message must be dropped, because it comes from another cluster or may do so.
     pub(in crate::node) fn screen_for_other_cluster(
         &mut self,
         cx: &mut Context,
@@ -323,7 +325,11 @@ impl OtherClusters {
         }
     }
 
-    /// Handles the verdict of this node's leader. A follower acknowledges records itself, and may become the leader.
+    /// Handles the verdict of this node's leader that another cluster is older. A follower needs it because it acknowledges
+    /// records itself, and may become the leader.
+    ///
+    /// A verdict about a cluster with the same initial voters `is_final`. One that rests on cluster ages expires unless it
+    /// is repeated.
     pub(in crate::node) fn handle_verdict(
         &mut self,
         cx: &mut Context,
@@ -385,7 +391,7 @@ impl OtherClusters {
         let had_won_tie = self.wins_tie(cx, from);
         self.record_cluster_age(cx, from, cluster_age);
         if had_won_tie && !self.wins_tie(cx, from) {
-            // This withdraws the report. Otherwise both clusters could yield.
+            // The actual age replaces the earlier `EqualAges` at the other leader. Otherwise both clusters could yield.
             send_cluster_age(cx, from);
         }
         self.report_tie(cx, from);
@@ -410,13 +416,15 @@ impl OtherClusters {
 
     /// Tells another leader if this cluster wins by its initial voters.
     ///
-    /// Each leader underestimates the other's age by the delay of a message. So the other one may see no tie, and win as well.
+    /// Each leader underestimates the other's age by the delay of a message. Without this report, the other leader may see no
+    /// tie, and both clusters would accept writes.
     fn report_tie(&self, cx: &mut Context, to: NodeId) {
         if self.wins_tie(cx, to) {
             cx.send_to(to, PeerMessage::EqualAges);
         }
     }
 
+    /// Returns whether both clusters count as equally old, and the initial voters decide in favor of this one.
     fn wins_tie(&self, cx: &Context, other_leader: NodeId) -> bool {
         let Some(foreign_node @ ForeignNode::OtherInitialVoters(_, Some(age))) =
             self.foreign_nodes.get(&other_leader)
@@ -441,7 +449,7 @@ impl OtherClusters {
             let is_older = is_other_cluster_older(cx, foreign_node);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs: their_voters, is_older })
         });
-        // If there are several, report the older one.
+        // An older cluster (`Some(true)`) is reported before a younger one, and that before one of unknown age (`None`).
         refusals.max_by_key(|(is_older, _)| *is_older).map(|(_, refusal)| refusal)
     }
 
@@ -571,7 +579,8 @@ fn is_other_cluster_older(cx: &Context, foreign_node: &ForeignNode) -> Option<bo
             if !cx.is_leader() {
                 return None;
             }
-            let their_age = (*age)?.at(cx.now);
+            let Some(reported_age) = age else { return None };
+            let their_age = reported_age.at(cx.now);
             let our_age = cx.cluster_time();
             let our_initial_voters = cx.formation.standing().cluster()?;
             Some(if is_tie(their_age, our_age) {

@@ -57,32 +57,35 @@ pub(in crate::node) struct Sightings {
     /// The members that have run beside each generation, whether the log has them or not.
     coexistence: Coexistence,
     next_review_at: Instant,
-    /// Whether a place was taken at the last check.
+    /// Whether a later generation seemed to have taken the place of a member at the last check.
     expects_halt: bool,
 }
 
 /// A later generation that runs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 struct LaterGeneration {
+    /// Time at which the generation is forgotten, unless it is seen again.
     expires_at: Instant,
     /// Its nodes that have greeted this one.
     greeting_nodes: SortedMap<NodeId, GreetingNode>,
     reported_displacement: Option<ReportedDisplacement>,
-    /// A member that has halted for it.
+    /// A member that has halted because it found itself superseded by this generation.
     halted_member: Option<NodeId>,
     /// Consecutive reviews in which it has seemed to have the place of a member.
     suspicious_reviews: u32,
 }
 
+/// A node of a later generation that has greeted this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct GreetingNode {
     expires_at: Instant,
+    /// How its generation began, according to its greeting.
     origin: Origin,
     /// The addresses at which the node has answered.
     addresses: BTreeSet<PeerName>,
 }
 
-/// Another member has found the place of this member taken.
+/// The report of another member that the generation has taken the place of `member`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct ReportedDisplacement {
     member: NodeId,
@@ -99,7 +102,7 @@ struct Suspicion {
 }
 
 impl Sightings {
-    /// Reads the log of a node that starts. It may not know yet that these entries are committed, but they are true anyway.
+    /// Loads the coexisting members from the log of a node that starts. Uncommitted entries count, because they record observations.
     pub(in crate::node) fn read(&mut self, entries: &[Entry]) {
         for command in entries.iter().filter_map(Entry::command) {
             if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(command) {
@@ -161,7 +164,7 @@ impl Sightings {
             later_generation.reported_displacement =
                 Some(ReportedDisplacement { member, expires_at: cx.now + REPORT_TTL });
         }
-        // The sender may have missed the removal of the displaced member.
+        // The sender may have missed the removal of the displaced member. Listing that member as coexisting refutes the report.
         let removed_member = displaced.filter(|member| was_removed_by_operator(cx, *member));
         let is_known = |node: &NodeId| cx.was_ever_member(*node);
         self.coexistence
@@ -231,7 +234,9 @@ impl Sightings {
         None
     }
 
-    /// Records that a generation runs, and looks for the members if it was unknown.
+    /// Records that a generation runs. If it is new, greets the members to learn which of them run beside it.
+    ///
+    /// Returns `None` if the generation is not later than that of this node, or if too many are tracked.
     fn track_generation(&mut self, cx: &mut Context, generation: Generation) -> Option<&mut LaterGeneration> {
         if generation <= cx.cluster_state.lineage()?.generation() {
             return None;
@@ -251,7 +256,7 @@ impl Sightings {
         Some(later_generation)
     }
 
-    /// Finds out whether a place seems taken. If it did not before, the other members learn of it at once.
+    /// Recomputes `expects_halt`. If it becomes true, a review is due at once, which tells the other members.
     fn update_expects_halt(&mut self, cx: &Context) {
         let expects_halt =
             self.later_generations.keys().any(|generation| self.seems_displaced(cx, *generation));

@@ -33,18 +33,19 @@ const ALTERATIONS_MAX: usize = 10_000;
 /// Controller, and the time of its next review.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct ControllerHost {
+    /// `None` unless this node leads, and has partitioning.
     controller: Option<Controller>,
     next_review_at: Option<Instant>,
     /// Whether the circuit breaker was open at the last review, because many nodes seemed to have failed at once.
     is_circuit_breaker_open: bool,
-    /// The search that the driver runs.
+    /// The background job that searches for replica moves which repair the placement.
     search_job: Option<JobId>,
 }
 
 impl ControllerHost {
     /// Passes a heartbeat to the controller. A node can send heartbeats only for itself.
     ///
-    /// Returns the registration if this node leads, but has no controller for it.
+    /// Returns the registration if this node leads, but either it or the sender has no partitioning. The caller then handles it.
     pub(in crate::node) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
@@ -91,6 +92,7 @@ impl ControllerHost {
         }
     }
 
+    /// Reviews the placement soon, because the replication factor of a topic has changed.
     pub(in crate::node) fn on_factor_change(&mut self, cx: &Context) {
         if let Some(controller) = &mut self.controller {
             controller.search_soon(cx.now);
@@ -204,6 +206,7 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
     }
 }
 
+/// Returns how fast a node is according to its fitness report, for the choice of partition leaders.
 fn speed(cx: &Context, node: NodeId) -> Speed {
     let fitness = cx.fitness_of(node);
     let queued_commands = 0;

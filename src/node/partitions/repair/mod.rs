@@ -46,15 +46,15 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
 use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 
-/// Time after which the next replica is asked. A later answer still counts.
+/// Time after which the next replica is asked. A response that arrives after the timeout is still used.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after all ranges were tried.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
-/// Pause after a range that needs no request. It bounds the work of a step.
+/// Delay after a range for which no request is sent, so that one step of the node handles at most one range.
 const SKIP_DELAY: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of damaged ranges. Others are noted when they are found again.
+/// Maximum number of damaged ranges. Further ones are dropped, and recorded when they are found again.
 const DAMAGED_RANGES_MAX: usize = 16_384;
 
 /// What a node knows of damage in its records, and the work on it.
@@ -62,26 +62,34 @@ const DAMAGED_RANGES_MAX: usize = 16_384;
 pub(in crate::node) struct Repair {
     scrub: Scrub,
     damaged_ranges: Ranges,
+    /// Number of batches that were replaced since the node started.
     repaired_batches: u64,
+    /// Time of the last [`Event::RecordsUnreadable`].
     last_reported_at: Option<Instant>,
-    /// Time of the next request.
+    /// Time at which the next node is asked, or the next range is begun. `None` if nothing is damaged, or while fetched
+    /// batches wait for the store.
     next_request_at: Option<Instant>,
-    /// Start of the ranges that were not tried in this round.
+    /// Start of the ranges that were not tried in this round. `None` starts at the first range.
     cursor: Option<(PartitionId, Offset)>,
+    /// The last delay between two rounds over all damaged ranges.
     backoff: Duration,
+    /// The search for the range that is being repaired.
     attempt: Option<Attempt>,
-    /// Batches that wait until the store has completed its task.
+    /// Batches of another replica that wait until the store has completed its running task.
     fetched_batches: Option<(BatchSource, Vec<Batch>)>,
+    /// The task of the store whose result this node awaits.
     running_task: Option<RunningTask>,
-    /// The running task, until the driver takes it. It waits for a measurement of the space that is in progress.
+    /// The input for `running_task`, until the driver takes it. It waits while the store measures its free space.
     task_for_driver: Option<Upkeep>,
-    /// Disk reads in progress, at most one for each node that has asked.
+    /// Disk reads in progress, at most one for each requesting node.
     reads_by_requester: SortedMap<NodeId, PendingRead>,
+    /// The [`PendingRead::number`] of the latest read.
     last_read_number: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct PendingRead {
+    /// Matches the result of the disk read to its request.
     number: u64,
     request: RepairRequest,
 }
@@ -93,7 +101,7 @@ struct Attempt {
     offsets: Range<Offset>,
     /// Node whose answer is awaited.
     awaited_node: Option<NodeId>,
-    /// Nodes that are left to ask, the next one last.
+    /// Stack of the nodes that are left to ask.
     untried_nodes: Vec<NodeId>,
 }
 
@@ -109,6 +117,14 @@ struct BatchSource {
 enum RunningTask {
     Scrub,
     Repair(BatchSource),
+}
+
+/// Order of the sources of a copy. The greatest is tried first.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+enum SourcePreference {
+    OwnDisk,
+    LaggingReplica,
+    InSyncReplica,
 }
 
 impl Repair {
@@ -173,7 +189,7 @@ impl Repair {
         }
     }
 
-    /// Starts the task and sends the request that are due.
+    /// Starts the next task of the store if none is running, and sends the next request if it is due.
     pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
         if self.running_task.is_none() {
             if let Some((source, batches)) = self.fetched_batches.take() {
@@ -225,7 +241,8 @@ impl Repair {
         }
     }
 
-    /// Chooses the next range. If there is none to ask for, schedules the next call.
+    /// Begins the search for the next damaged range. Returns `None` at the end of a round, or if this node no longer has the
+    /// records of the range. `next_request_at` then says when to continue.
     fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
         let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor.take()).next() else {
             self.backoff = ROUND_BACKOFF.after(self.backoff);
@@ -242,18 +259,24 @@ impl Repair {
         };
         let log = replica.log();
         let partition_record = &replica.view().partition;
+        // The log may have been truncated at either end since the damage was found.
         let retained_offsets = offsets.start.max(log.start)..offsets.end.min(log.end);
         self.damaged_ranges.remove(partition, offsets);
         self.damaged_ranges.insert(partition, retained_offsets.clone());
         let mut untried_nodes = partition_record.replicas.clone();
-        // The last one is tried first: the ISR, then the other replicas, then this node's own disk.
-        untried_nodes.sort_by_key(|node| (*node != cx.config.id, partition_record.in_sync.contains(node)));
-        (!retained_offsets.is_empty()).then_some(Attempt {
-            partition,
-            offsets: retained_offsets,
-            awaited_node: None,
-            untried_nodes,
-        })
+        untried_nodes.sort_by_key(|node| {
+            if *node == cx.config.id {
+                SourcePreference::OwnDisk
+            } else if partition_record.in_sync.contains(node) {
+                SourcePreference::InSyncReplica
+            } else {
+                SourcePreference::LaggingReplica
+            }
+        });
+        if retained_offsets.is_empty() {
+            return None;
+        }
+        Some(Attempt { partition, offsets: retained_offsets, awaited_node: None, untried_nodes })
     }
 
     pub(in crate::node) fn handle_message(
@@ -271,7 +294,8 @@ impl Repair {
         }
     }
 
-    /// Reads the records that a node asks for.
+    /// Reads the records that a node requests. Responds without batches if the durable log lacks the first record, or if a
+    /// read for that node is in progress.
     fn begin_read(
         &mut self,
         cx: &mut Context,
@@ -315,6 +339,7 @@ impl Repair {
         Some((requester, read.request))
     }
 
+    /// Sends the batches to the requester. If that is this node, it has only tested whether its own disk can read them.
     fn answer_request(
         &mut self,
         cx: &mut Context,
@@ -371,7 +396,9 @@ impl Repair {
                 && attempt.partition == request.partition
                 && attempt.offsets.start == request.offsets.start
         };
-        if self.next_request_at.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
+        // No request is scheduled while the batches of another node wait for the store.
+        let is_searching = self.next_request_at.is_some();
+        if is_searching && self.attempt.as_ref().is_some_and(is_awaited) {
             self.next_request_at = Some(cx.now);
         }
     }
@@ -387,51 +414,38 @@ impl Repair {
 
     /// Handles the result of the store's task. Returns whether the store wants a snapshot.
     pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
-        match (self.running_task.take(), result) {
-            (Some(RunningTask::Scrub), UpkeepResult::Scrubbed(scrubbed)) => {
-                self.scrub.end_step(cx.now, Some(&scrubbed));
-                if let Some((PartitionId { topic, number: partition_number }, Range { start, end })) =
-                    scrubbed.damaged.first()
-                {
-                    let subject = format!(
-                        "the records from offset {start} of partition {partition_number} of topic {topic}"
-                    );
-                    self.report_damage(
-                        cx,
-                        format!("{subject} are damaged; the log goes on at offset {end}; check the disk"),
-                    );
-                }
-                for (partition, offsets) in scrubbed.damaged {
-                    self.record_damage(cx, partition, offsets);
-                }
-                return scrubbed.wants_snapshot;
-            }
-            (
-                Some(RunningTask::Scrub),
-                UpkeepResult::Repaired(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
-            ) => {
-                self.scrub.end_step(cx.now, None);
-            }
-            (
-                Some(RunningTask::Repair(BatchSource { partition, offsets, from })),
-                UpkeepResult::Repaired(batch_count),
-            ) => {
-                self.mark_readable(cx, partition, offsets.clone());
-                self.repaired_batches = self.repaired_batches.saturating_add(batch_count);
-                if batch_count > 0 {
-                    cx.emit_event(Event::RecordsRepaired { partition, offsets, from });
+        let mut wants_snapshot = false;
+        match self.running_task.take() {
+            Some(RunningTask::Scrub) => {
+                if let UpkeepResult::Scrubbed(scrubbed) = result {
+                    self.scrub.end_step(cx.now, Some(&scrubbed));
+                    if let Some((partition, offsets)) = scrubbed.damaged.first() {
+                        self.report_damage(cx, describe_damage(*partition, offsets));
+                    }
+                    for (partition, offsets) in scrubbed.damaged {
+                        self.record_damage(cx, partition, offsets);
+                    }
+                    wants_snapshot = scrubbed.wants_snapshot;
+                } else {
+                    self.scrub.end_step(cx.now, None);
                 }
             }
-            (
-                Some(RunningTask::Repair(_)),
-                UpkeepResult::Scrubbed(_) | UpkeepResult::Measured(_) | UpkeepResult::Declined,
-            ) => {
-                self.attempt = None;
-                self.next_request_at = Some(cx.now + ROUND_BACKOFF.max);
+            Some(RunningTask::Repair(BatchSource { partition, offsets, from })) => {
+                if let UpkeepResult::Repaired(batch_count) = result {
+                    self.mark_readable(cx, partition, offsets.clone());
+                    self.repaired_batches = self.repaired_batches.saturating_add(batch_count);
+                    if batch_count > 0 {
+                        cx.emit_event(Event::RecordsRepaired { partition, offsets, from });
+                    }
+                } else {
+                    // The store has not written the batches, so the range stays damaged.
+                    self.attempt = None;
+                    self.next_request_at = Some(cx.now + ROUND_BACKOFF.max);
+                }
             }
-            (None, _) => {}
+            None => {}
         }
-        false
+        wants_snapshot
     }
 }
 
@@ -458,11 +472,23 @@ fn is_in_durable_log(batch: &Batch, replica: &Replica) -> bool {
     };
     let log = replica.log();
     let first = batch.first.max(log.start);
-    let ends_with_batch_epoch = |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
+    let has_batch_epoch_before =
+        |offset: Offset| replica.epochs().of_last_record(offset) == Some(batch.epoch);
     let is_in_log = first < end && end <= log.durable;
-    is_in_log && ends_with_batch_epoch(first.next()) && ends_with_batch_epoch(end)
+    // Epochs never decrease in a log, so it is enough to compare the first and the last record.
+    is_in_log && has_batch_epoch_before(first.next()) && has_batch_epoch_before(end)
 }
 
+fn describe_damage(partition: PartitionId, offsets: &Range<Offset>) -> String {
+    let PartitionId { topic, number } = partition;
+    let Range { start, end } = offsets;
+    format!(
+        "the records from offset {start} of partition {number} of topic {topic} are damaged; \
+         the log goes on at offset {end}; check the disk"
+    )
+}
+
+/// Returns the offsets that consecutive batches cover, or `None` if there is no batch.
 fn offsets_of(batches: &[Batch]) -> Option<Range<Offset>> {
     Some(batches.first()?.first..batches.last()?.end())
 }

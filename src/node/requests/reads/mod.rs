@@ -67,12 +67,14 @@ struct ConfirmedReads {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Reads {
     last_round_number: u64,
+    /// Readers that wait for the next round.
     queued_readers: Vec<Reader>,
+    /// The round in progress.
     round: Option<Round>,
     confirmed_reads: Vec<ConfirmedReads>,
     /// Last lease that a majority has confirmed.
     lease: Option<Lease>,
-    /// Number of callers' reads in any of these states.
+    /// Number of the reads of this node's callers that are queued, in the round, or confirmed.
     waiting: usize,
     /// Bytes of their queries.
     waiting_bytes: usize,
@@ -84,7 +86,7 @@ impl Reads {
         self.waiting
     }
 
-    /// Returns the bytes of their queries.
+    /// Returns the bytes of the queries that wait.
     pub(in crate::node) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }

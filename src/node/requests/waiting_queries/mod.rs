@@ -39,6 +39,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(in crate::node) struct WaitingQueries {
     /// By their numbers, which are in the order of their deadlines.
     waiting: SharedMap<u64, WaitingQuery>,
+    /// Index of `waiting`: the set of pairs of prefix and query number.
     by_prefix: SharedMap<(Prefix, u64), ()>,
     /// Number of waiting queries for each length of a prefix.
     count_by_prefix_length: SortedMap<usize, usize>,
@@ -46,7 +47,9 @@ pub(in crate::node) struct WaitingQueries {
     released: SharedMap<u64, (RequestId, Query)>,
     /// Size of the queries in `waiting` and `released`.
     query_bytes: usize,
+    /// The last key that was assigned in `waiting` or `released`.
     last_number: u64,
+    /// Number of released queries that were taken in this turn.
     repeated_in_turn: usize,
     /// The value of `last_number` when the driver last asked for the new queries. It affects no output.
     #[serde(skip)]
@@ -87,7 +90,7 @@ impl WaitingQueries {
         self.waiting.insert(number, WaitingQuery { id, query, prefix, expires_at: now + WAIT_MAX });
     }
 
-    /// Returns the index, if the keys that change after it are needed.
+    /// Returns `Some(after)` if a query waits, so that the state machine must be asked which keys change after that index.
     pub(in crate::node) fn watched_after(&self, after: LogIndex) -> Option<LogIndex> {
         (!self.waiting.is_empty()).then_some(after)
     }

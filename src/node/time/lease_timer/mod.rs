@@ -45,7 +45,7 @@ pub(in crate::node) struct LeaseTimer {
     next_append_at: Instant,
     /// Time since which a timer that is due waits for its turn.
     due_since: Option<Instant>,
-    /// The last timer entries of this term, while timers are left that were due at their time.
+    /// The last burst of timer entries in this term. `None` once no timer is left that was due at the time of that burst.
     burst: Option<Burst>,
     /// Whether the state machine may have queries that use the time. The key-value store has none.
     may_query_time: bool,
@@ -148,6 +148,7 @@ impl Part for LeaseTimer {
         let pending_times =
             [cx.cluster_state.next_expiry(), timer_deadline, next_checkpoint(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
+        // Cluster time has advanced with the local clock since this leadership began.
         let due_at = leadership_start.at
             + earliest_time.elapsed().saturating_sub(leadership_start.cluster_time.elapsed());
         Some(self.next_append_at.max(due_at))

@@ -56,7 +56,7 @@ use crate::raft::{self, SoftState};
 
 /// Minimum time after the bootstrap in which the leader tries to raise the feature level.
 const BOOTSTRAP_WINDOW_MIN: Duration = Duration::from_secs(10);
-/// That window as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
+/// The bootstrap window as a factor of the longest election timeout. It covers a few failed elections, and then the registrations.
 const BOOTSTRAP_WINDOW_FACTOR: u32 = 6;
 /// Factor of the longest election timeout for which a leader waits for the registrations of its members.
 const REGISTRATION_TIMEOUT_FACTOR: u32 = 2;
@@ -68,21 +68,21 @@ const REGISTRATION_RETRY_FACTOR: u32 = 3;
 pub(in crate::node) struct Registrations {
     /// Time at which this leader began to wait for the registrations.
     collection_started_at: Option<Instant>,
-    /// Time at which it last asked for them.
+    /// Time at which this leader last requested the registrations, by appending its own.
     last_request_at: Option<Instant>,
-    /// Time before which it does not try again to raise the level for a lease.
+    /// Earliest time of the next attempt to raise the level to [`LEASE_READS`].
     next_raise_for_leases_at: Instant,
-    /// Time before which it does not ask for registrations again while it tries that.
+    /// Earliest time at which such an attempt collects missing registrations again.
     next_collection_at: Instant,
-    /// Time at which the leader of a new cluster tries it the next time.
+    /// Time of the next attempt to raise the level of a new cluster.
     next_initial_raise_at: Instant,
     /// Index of the last registration of each node that this leader has appended.
     registration_indexes: SortedMap<NodeId, LogIndex>,
 }
 
 impl Registrations {
-    /// Handles the rejection of a proposal. If it only lacks registrations that this leader can collect, the caller is to
-    /// retry in a moment.
+    /// Collects the registrations if a proposal was rejected for lack of one. Returns the rejection for the client: `Busy`
+    /// while the collection runs, so that the client retries, and otherwise the original one.
     pub(in crate::node) fn collect_registrations(
         &mut self,
         cx: &mut Context,
@@ -100,10 +100,10 @@ impl Registrations {
         } else if collection_time.is_some_and(|collection_time| collection_time > timeout) {
             return rejection;
         }
-        let since_last_request =
-            self.last_request_at.map(|since_last_request| cx.now.saturating_since(since_last_request));
-        if since_last_request
-            .is_none_or(|since_last_request| since_last_request >= cx.config.timing.heartbeat_interval)
+        let request_interval = cx.config.timing.heartbeat_interval;
+        if self
+            .last_request_at
+            .is_none_or(|requested_at| cx.now.saturating_since(requested_at) >= request_interval)
         {
             self.last_request_at = Some(cx.now);
             deregister_former_members(cx);
@@ -127,6 +127,7 @@ impl Registrations {
             Err(rejection) if cx.now >= self.next_collection_at => {
                 let leadership_time =
                     cx.leadership_start.map_or(delay, |start| cx.now.saturating_since(start.at));
+                // Waiting for as long as this leadership has lasted doubles the interval each time.
                 self.next_collection_at = cx.now + leadership_time.max(delay);
                 self.collect_registrations(cx, rejection);
             }
@@ -204,7 +205,8 @@ fn is_within_bootstrap_window(cx: &Context) -> bool {
     })
 }
 
-/// Returns whether this initial member expects its cluster to size the ring. A client that got the metadata now would use another size.
+/// Returns whether this initial member expects its cluster to set the number of virtual nodes of the hash ring. A client that
+/// got the metadata now would use another number.
 pub(in crate::node) fn awaits_ring_size(cx: &Context) -> bool {
     cx.virtual_nodes.is_some()
         && is_within_bootstrap_window(cx)
@@ -260,9 +262,10 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
     }
 }
 
-/// Proposes a higher feature level if all nodes support it. Returns whether they do.
+/// Proposes a higher feature level if all nodes support it. Returns whether it was proposed, or an error if a member has
+/// not registered.
 ///
-/// Only a new cluster gets to level 7 in this way, so this also sizes its ring.
+/// Only a new cluster reaches [`SIZED_RINGS`] in this way, so this also sets the size of its hash ring.
 fn try_to_raise(cx: &mut Context, target_level: u16) -> Result<bool, Rejection> {
     let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
     check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;

@@ -58,7 +58,7 @@ const FIRST_VERSION: u16 = 1;
 /// The state machine versions that this node supports, and those that other nodes have reported.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct BinaryVersions {
-    /// Name and versions that the state machine supports.
+    /// Name of this node's state machine, and the versions that it supports.
     pub(in crate::node) own: Rules,
     /// Hash of the initial state, if this node started as an initial member with peers.
     initial_state_hash: Option<u64>,
@@ -78,7 +78,7 @@ struct PeerBinary {
     rules: Rules,
     /// Hash of its initial state, if it is an initial member and has reported it.
     initial_state_hash: Option<u64>,
-    /// Whether another introduction with a lower boot number has arrived since.
+    /// Whether a different introduction with a lower boot number has arrived since. The node is then asked which one is current.
     may_be_outdated: bool,
     /// Time of its last message that was ignored.
     last_ignored_at: Option<Instant>,
@@ -95,7 +95,7 @@ pub(in crate::node) fn check_log_versions(
     includes_uncommitted: bool,
 ) -> Result<(), StartError> {
     let mut in_force = ClusterState::rules_in(&recovered_log.snapshot.state)?;
-    // The first error of a replayed version. That of the final version takes precedence.
+    // The first error about a version whose commands must be replayed. An error about the final version takes precedence.
     let mut replay_check = Ok(());
     if recovered_log.snapshot.at != BIRTH {
         replay_check = rules.check_replay(in_force.as_ref());
@@ -121,7 +121,7 @@ pub(in crate::node) fn check_log_versions(
     Ok(replay_check?)
 }
 
-/// Returns whether the cluster has applied no command. Those before the first active version used version 1.
+/// Returns whether the cluster has applied no command, so that it need not begin with version 1.
 fn is_new_cluster(cx: &Context) -> bool {
     cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at == BIRTH)
 }
@@ -226,7 +226,8 @@ impl BinaryVersions {
         }
     }
 
-    /// Checks whether a node with another state machine acts as a member, and reports it.
+    /// Returns whether a message must be dropped, because its sender acts as a member but has another state machine or another
+    /// initial state, or has not introduced itself yet. A mismatch is reported to the operator.
     pub(in crate::node) fn screen_for_other_machine(
         &mut self,
         cx: &mut Context,
@@ -298,20 +299,20 @@ impl BinaryVersions {
     /// Returns the message for operators about a node with another state machine, if there is one.
     pub(in crate::node) fn other_machine_refusal(&self, cx: &Context) -> Option<Refusal> {
         let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
-        // A node without a cluster waits for this one, which does not answer.
+        // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
         let is_problem = |binary: &PeerBinary| {
             !binary.rules.is_same_machine(&self.own)
                 && (cx.raft.is_none() || binary.last_ignored_at.is_some_and(is_recent))
         };
-        let Some((peer, binary)) = self.peer_binaries.iter().find(|(_, binary)| is_problem(binary)) else {
-            let (peer, _) =
-                self.peer_binaries.iter().find(|(_, binary)| self.has_other_initial_state(cx, binary))?;
-            let reason = "the initial states of the two state machines differ: start all founders with the same state, \
-                          and import data with commands";
-            return Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() });
-        };
-        let reason = OtherRules::between(&binary.rules, &self.own).to_string();
-        Some(Refusal::NotTakenIn { peer: *peer, reason })
+        if let Some((peer, binary)) = self.peer_binaries.iter().find(|(_, binary)| is_problem(binary)) {
+            let reason = OtherRules::between(&binary.rules, &self.own).to_string();
+            return Some(Refusal::NotTakenIn { peer: *peer, reason });
+        }
+        let (peer, _) =
+            self.peer_binaries.iter().find(|(_, binary)| self.has_other_initial_state(cx, binary))?;
+        let reason = "the initial states of the two state machines differ: start all founders with the same state, \
+                      and import data with commands";
+        Some(Refusal::NotTakenIn { peer: *peer, reason: reason.to_owned() })
     }
 
     /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
@@ -327,9 +328,9 @@ impl BinaryVersions {
             self.request_introduction(cx, node);
             return None;
         };
-        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
+        let mut active_and_appended = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
         let compatibility = if binary.rules.is_same_machine(&self.own) {
-            in_force.try_for_each(|in_force| binary.rules.check(in_force))
+            active_and_appended.try_for_each(|in_force| binary.rules.check(in_force))
         } else {
             Err(OtherRules::between(&self.own, &binary.rules))
         };
@@ -393,7 +394,8 @@ impl BinaryVersions {
 
     /// Returns the members for which this leader waits before it raises the version.
     pub(in crate::node) fn members_without_next_rules(&self, cx: &Context) -> Vec<NodeId> {
-        if self.deadline(cx).is_none() {
+        let has_version_to_activate = self.deadline(cx).is_some();
+        if !has_version_to_activate {
             return Vec::new();
         }
         match self.next_rules(cx) {
@@ -449,7 +451,7 @@ impl Part for BinaryVersions {
         let is_urgent = self.is_choosing_first_version(cx);
         self.next_check_at =
             cx.now + if is_urgent { cx.config.timing.heartbeat_interval } else { cx.election_timeout() };
-        // While a node is added, it must not miss the step.
+        // A node that is being added may not support the next version, so wait until the membership is settled.
         if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
             return;
         }

@@ -31,7 +31,8 @@ use crate::raft::{self, MEMBERS_MAX};
 
 /// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
 const RETIREMENT_DELAY_MILLIS: usize = 30_000;
-/// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
+/// Maximum interval at which the leader logs the cluster time while a join token is valid. A restart of all nodes prolongs
+/// the validity of a token by this at most.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
@@ -98,6 +99,7 @@ fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<Option<NodeId>, Jo
 fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let enrollment = cx.cluster_state.enrollment();
     let with_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
+    // The ID that the joiner was given if it has applied before.
     let earlier_id = enrollment.admission_of(joiner).map(|(node, _)| *node);
     let requested_members: BTreeSet<NodeId> = match joiner.replaces {
         Some(requested_predecessor) if Some(requested_predecessor) != earlier_id => {
@@ -105,6 +107,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
         }
         Some(_) | None => BTreeSet::new(),
     };
+    // An earlier joiner at the same address passes its predecessors on to this one.
     let admissions_at_address =
         enrollment.admissions.iter().filter(|(_, admission)| admission.joiner.address == joiner.address);
     let inherited_members: BTreeSet<NodeId> =
@@ -139,7 +142,7 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
     let requested_predecessor = if joiner.replaces == earlier_id { None } else { joiner.replaces };
     if let Some(requested_predecessor) = requested_predecessor
         && !cx.was_ever_member(requested_predecessor)
-        && Some(requested_predecessor) > enrollment.last
+        && enrollment.last.is_none_or(|last_assigned_id| requested_predecessor > last_assigned_id)
     {
         return Err(JoinRefusal::NoSuchNode(requested_predecessor));
     }
@@ -152,7 +155,7 @@ fn preview(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentResponse, Joi
             return Err(JoinRefusal::NotCorrectable(*node));
         }
     }
-    // A standby that has replaced a voter is still listed as a standby.
+    // The listing alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
     let replaced_member = replaced_members.last().map(|node| ReplacedMember {
         node: *node,
         votes: cx.is_voter(*node) || cx.member_record(*node).is_none_or(|member_record| member_record.votes),
@@ -199,7 +202,8 @@ fn admit_joiner(
         .chain(departed_ids)
         .chain(directory.iter().map(|(node, _)| node))
         .chain(enrollment.last);
-    let highest_used_id = known_ids.max().max(last_id_before(cx.applied));
+    let highest_id_in_lost_log = last_id_before(cx.applied);
+    let highest_used_id = known_ids.chain(highest_id_in_lost_log).max();
     let next_id = |node: &NodeId| NodeId::new(node.value().checked_add(1)?);
     let mut unused_ids = core::iter::successors(highest_used_id, next_id).skip(1);
     if membership.members().count() >= MEMBERS_MAX {
@@ -292,7 +296,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
     } else {
         return;
     };
-    // None of these is ever refused.
+    // None of these three changes is ever refused.
     let _ = append_change(cx, change);
 }
 
