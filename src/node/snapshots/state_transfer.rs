@@ -453,7 +453,7 @@ mod tests {
             let mut node = elected(start(durable, Instant::ORIGIN));
             let later = node.core.cx.now + node.core.cx.election_timeout() * timeouts;
             node.core.cx.now = later;
-            let transfer = StateTransfer { head, ..StateTransfer::default() };
+            let transfer = StateTransfer { database_index: head, ..StateTransfer::default() };
             transfer.commit_copy(&mut node.core.cx, at.index);
             assert_eq!(node.indexes().unwrap().commit, commit);
         }
