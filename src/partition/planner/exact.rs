@@ -141,8 +141,7 @@ fn arcs(board: &Board<'_>, quotas: &Quotas) -> Vec<Arc> {
                 arcs.push(Arc { from: rack_vertex, to: row_vertex, cost, effect: None });
             }
             for node in recipients {
-                let needs_copy = !board.had_replica(row, *node);
-                let move_cost = i64::from(needs_copy);
+                let move_cost = if board.had_replica(row, *node) { 0 } else { 1 };
                 let has_replica = slots.contains(node);
                 let effect = Some(Effect { row: row_index, node: *node, is_addition: !has_replica });
                 arcs.push(if has_replica {
