@@ -23,7 +23,8 @@ use crate::kit::trace::Trace;
 /// Time that the disk of a branch takes for any operation.
 const DISK_LATENCY: Duration = Duration::from_millis(1);
 
-/// Longest time that a branch runs while the recording continues. [`Turn::then`] is added to it.
+/// Longest time for which a branch follows the rest of the recording after the first difference. It then runs for
+/// [`Turn::then`].
 const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A change to a flight.
@@ -87,16 +88,17 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
     let mut disk = Disk::default();
-    let mut divergence = None;
+    let mut first_difference = None;
     let kept_steps = flight.steps.iter().enumerate().filter(|(step_index, _)| *step_index != lost_index);
     for (step_index, step) in kept_steps {
         tracer.record_step(step);
+        // The outer error is a panic, and the inner one an output that differs from the recording.
         match caught(|| player.step(step)) {
             Ok(Ok(replayed_output)) => {
                 record_matching_step(flight, step_index, &mut tracer, &mut disk, replayed_output.as_ref())
             }
             Ok(Err(difference)) if step_index > lost_index => {
-                divergence = Some((step_index, difference));
+                first_difference = Some((step_index, difference));
                 break;
             }
             Ok(Err(difference)) => return Err(BranchError::Differs(difference.to_string())),
@@ -116,7 +118,7 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
         broken: None,
         soft_states: [final_state, recorded_state],
     };
-    let Some((step_index, difference)) = divergence else { return Ok(branched) };
+    let Some((step_index, difference)) = first_difference else { return Ok(branched) };
     let now = tracer.now;
     let replayed_output = difference.found.map(|found| *found);
     let (recorded_output, _) = replay_unchanged(flight, step_index + 1);
@@ -133,13 +135,14 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
         }
         world.run(recording_end.min(now + SPAN_MAX) + alteration.then)
     });
+    // Either a panic or a broken invariant.
     branched.broken = result.flatten().err();
     branched.soft_states = [world.node.standing(), recorded_state];
     branched.unread = world.disk.unread;
     Ok(branched)
 }
 
-/// Returns the input with this number, the index of its step, and its time.
+/// Finds the input with this number, counted from 1. Returns the index of its step, its time, and the input.
 fn find_input(flight: &Flight, input_number: usize) -> Result<(usize, Instant, &Input), BranchError> {
     let inputs = flight.steps.iter().enumerate().filter_map(|(index, step)| match step {
         Step::Input(at, input) => Some((index, *at, input)),
@@ -170,9 +173,9 @@ fn record_matching_step(
     }
 }
 
-/// Returns the snapshot that the recording contains for a request at this step.
-fn recorded_snapshot(flight: &Flight, step: usize) -> Bytes {
-    let snapshot_state = flight.steps[step..].iter().find_map(|step| match step {
+/// Returns the state of the next snapshot that was built after this step. It is empty if the recording ends earlier.
+fn recorded_snapshot(flight: &Flight, step_index: usize) -> Bytes {
+    let snapshot_state = flight.steps[step_index..].iter().find_map(|step| match step {
         Step::Input(_, Input::SnapshotBuilt(state)) => Some(state.clone()),
         Step::Input(..) | Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
@@ -209,7 +212,7 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Opti
     let mut player = flight.player();
     let mut last_output = None;
     for step in &flight.steps[..step_count] {
-        // The recording ended with this panic.
+        // Stop at a panic, with which a recording can end, or at a different output.
         let Ok(Ok(replayed_output)) = caught(|| player.step(step)) else { break };
         last_output = replayed_output;
     }
@@ -226,7 +229,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// Starts an operation of the node.
+    /// Schedules the result of an output, if it is an operation of the disk.
     fn start_operation(&mut self, now: Instant, output: &Output, build_snapshot: impl FnOnce() -> Bytes) {
         let result = match output {
             Output::Write(batch) => Input::Written(batch.id),
@@ -279,23 +282,24 @@ struct BranchWorld<'a> {
 }
 
 impl BranchWorld<'_> {
+    /// Handles the results of the disk, the recorded inputs and the timers up to `until`. Fails if an invariant breaks.
     fn run(&mut self, until: Instant) -> Result<(), String> {
         self.drain()?;
         loop {
-            let next_external = self.external_inputs.front().map(|(at, _)| *at);
-            let next_at =
-                [self.disk.next_at(), next_external, self.node.deadline()].into_iter().flatten().min();
+            let next_external_at = self.external_inputs.front().map(|(at, _)| *at);
+            let event_times = [self.disk.next_at(), next_external_at, self.node.deadline()];
+            let next_at = event_times.into_iter().flatten().min();
             let Some(next_at) = next_at else { return Ok(()) };
             if next_at > until {
                 return Ok(());
             }
             self.now = self.now.max(next_at);
             let now = self.now;
-            if self.disk.next_at().is_some_and(|at| at <= now) {
-                let input = self.disk.take_result();
-                self.deliver(input);
-            } else if next_external.is_some_and(|at| at <= now) {
-                let input = self.external_inputs.pop_front().map(|(_, input)| input);
+            if self.disk.next_at().is_some_and(|at| at <= now)
+                && let Some(result) = self.disk.take_result()
+            {
+                self.deliver(result);
+            } else if let Some((_, input)) = self.external_inputs.pop_front_if(|(at, _)| *at <= now) {
                 self.deliver(input);
             } else {
                 self.tracer.record_timeout(now);
@@ -305,8 +309,7 @@ impl BranchWorld<'_> {
         }
     }
 
-    fn deliver(&mut self, input: Option<Input>) {
-        let Some(input) = input else { return };
+    fn deliver(&mut self, input: Input) {
         self.tracer.record_input(self.now, &input);
         self.node.handle(self.now, input);
     }

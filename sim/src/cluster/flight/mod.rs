@@ -81,6 +81,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     tracer.record_state(player.node());
     for step in &flight.steps {
         tracer.record_step(step);
+        // The outer error is a panic, and the inner one an output that differs from the recording.
         match caught(|| player.step(step)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(output))) => {
@@ -112,6 +113,7 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
 /// Handles a panic. It is expected if the recording ended with it.
 fn on_panic(flight: &Flight, mut played: Played, message: String) -> Played {
     let later_steps = flight.steps.get(played.steps + 1..).unwrap_or_default();
+    // `Step::Said` is a recorded result of the state machine, which belongs to the step before it.
     let is_last_step = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
     played.ending = match &flight.reason {
         Reason::Panicked(_) if is_last_step => Ending::PanickedAgain(message),
@@ -136,11 +138,13 @@ fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: 
     played
 }
 
-/// The trace and the picture of a replay.
+/// The trace and the HTML timeline of a replay.
 struct ReplayTrace<'a> {
     trace: &'a mut Trace,
     node: NodeId,
+    /// Time of the beginning of the flight, on the clock of the node.
     start: Instant,
+    /// Time of the latest input or timeout.
     now: Instant,
 }
 
@@ -168,6 +172,7 @@ impl<'a> ReplayTrace<'a> {
         self.now = now;
         let at = self.elapsed_nanos();
         let node = self.node.value();
+        // The peers are not recorded. The timeline still needs the sending of a message, to draw an arrow.
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
@@ -185,6 +190,7 @@ impl<'a> ReplayTrace<'a> {
     fn record_output(&mut self, output: &Output) {
         let at = self.elapsed_nanos();
         self.trace.record(at, &Record::Output { node: self.node.value(), output });
+        // The timeline needs the arrival at the peer, too.
         if let Output::Send { to: Peer::Node(to), message } = output {
             let input = Input::Message { from: self.node, message: message.clone() };
             let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };

@@ -54,7 +54,7 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
     // A release has no knobs, and the world cannot see it shut down gracefully.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
-    // The kinds that are declared from `Decay` on rule a scenario out, except for targeted faults.
+    // `FaultKind` is ordered by declaration. `Decay` and all later kinds rule a scenario out, except for targeted faults.
     let is_maintenance =
         |window: &Window| window.fault.kind() >= FaultKind::Decay && window.fault.kind() != FaultKind::Strike;
     let has_maintenance = scenario.faults.iter().any(is_maintenance);
@@ -167,7 +167,7 @@ impl ReleasedNode {
         self.call(&Call::Timeout(now))
     }
 
-    /// Ends the node and returns its files. The last write never happened if it `is_last_write_lost`.
+    /// Ends the node and returns its files. If `is_last_write_lost`, they lack the last write.
     pub(crate) fn stop(mut self, is_last_write_lost: bool) -> Files {
         self.call(&Call::Stop { is_lost: is_last_write_lost })
     }

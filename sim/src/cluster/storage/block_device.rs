@@ -35,7 +35,7 @@ pub enum Command {
     SetLength(usize),
     /// Makes all earlier writes durable.
     Sync,
-    /// Fails to make them durable. If `true`, the page cache drops them as well.
+    /// Fails to make the earlier writes durable. The value says whether the page cache drops them as well.
     FailedSync(bool),
 }
 
@@ -43,19 +43,24 @@ pub enum Command {
 #[derive(Clone)]
 pub struct Device {
     disk: Arc<Mutex<BusyDisk<CachedFile>>>,
-    /// Number of processes that had ended when this process attached.
+    /// Number of processes that had ended when this process attached. The handle is dead once another one has ended.
     ended_processes_at_attach: u64,
+    /// The directory on the same disk.
     files: SimFolder,
-    /// For each recent command of the device, the number of recent changes of the files before it.
+    /// For each pending command of the device, the number of pending changes of the files that came before it. This
+    /// orders the two kinds in one sequence.
     file_changes_before_command: Arc<Mutex<Vec<usize>>>,
     reuse: Arc<Mutex<PageReuse>>,
 }
 
-/// Accounts for a file as if its engine reused all free pages before it took more space.
+/// Accounts for the space of the device as if the database engine reused all its free pages before it took more space.
 ///
-/// `Database::reusable_bytes` requires that. redb may instead write to a hole of its sparse file while it has free pages.
-/// So a real disk under redb can fill earlier than this one. Within a commit, a free page can also be both remapped and
-/// overwritten: only the next [`Device::reclaim`] charges for that.
+/// `Database::reusable_bytes` requires that behavior. redb may instead write to a hole of its sparse file while it has free
+/// pages. The device then counts such a write against a free page, and calls that page *remapped*. So a real disk under
+/// redb can fill earlier than this one.
+///
+/// Within a commit, the engine can also overwrite a page that was remapped. Only the next [`Device::reclaim`] charges
+/// for it.
 #[derive(Default)]
 struct PageReuse {
     /// Bytes of the free pages that still take space.
@@ -129,7 +134,7 @@ impl Device {
 
     /// Evicts the device and its files from the page cache, as `Stored::prepare_directory` does for real files.
     ///
-    /// Call it where your program calls that: before it opens its engine.
+    /// Call it where your program calls `prepare_directory`: before it opens its engine.
     pub fn evict_cache(&self) {
         lock(&self.disk).change(Contents::evict);
         self.files.evict_cache();
@@ -147,7 +152,8 @@ impl Device {
         to_u64(allocated.saturating_sub(lock(&self.reuse).reusable_bytes))
     }
 
-    /// Lets later writes reuse the space beyond the `used_bytes` of the engine, and returns its size.
+    /// Lets later writes reuse the space that the device takes beyond the `used_bytes` of the engine. Returns the
+    /// reusable bytes.
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
     pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
@@ -196,6 +202,7 @@ impl Device {
         let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
         // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
         let done_count = below(rng, file_changes_before_command.len() + self.files.pending() + 1);
+        // The position of a command in that sequence is the number of commands and file changes before it.
         let device_command_positions =
             file_changes_before_command.iter().enumerate().map(|(index, file_changes)| index + file_changes);
         let device_done_count = device_command_positions.filter(|position| *position < done_count).count();
@@ -273,6 +280,7 @@ impl Device {
         Err(io::Error::other("the process has ended"))
     }
 
+    /// Passes a command to the disk, unless the disk is full. A write to a hole takes the space of free pages first.
     fn push(&self, command: Command) -> Result<(), io::Error> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
@@ -294,6 +302,7 @@ impl Device {
     /// Returns the offset at which a write ends up. A misdirected write stays inside the file, as on a real disk.
     fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
+        // The number of pages at which a write of this length can begin and still end inside the file.
         let page_count = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
         if page_count == 0 {
             return offset;

@@ -162,12 +162,12 @@ pub struct Loss {
     pub undone: u64,
     /// Number of sectors that were written and not synced.
     pub written: u64,
-    /// Number of those that are lost.
+    /// Number of the `written` sectors that are lost.
     pub lost: u64,
 }
 
 impl Loss {
-    /// Checks that the loss is typical of this kind of end.
+    /// Checks whether the loss has the effect that distinguishes this kind of crash.
     ///
     /// Torn and reordered writes show only if some of the unsynced sectors are lost and others are not.
     #[must_use]
@@ -198,9 +198,9 @@ impl Fault {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are no faults of a disk")]
     pub(crate) fn switch(&self, disk_faults: &mut DiskFaults, is_on: bool, seed: u64) {
         match self {
-            // All nodes of a cluster use the same kind of file system.
             Fault::FailedSync { .. } => {
                 disk_faults.fails_next_sync = is_on;
+                // This depends on the file system, which is the same on all nodes. So the seed of the scenario decides.
                 disk_faults.drops_pages = seed.is_multiple_of(2);
             }
             Fault::FullDisk { .. } => disk_faults.is_full = is_on,

@@ -131,7 +131,7 @@ impl Index<usize> for Content {
     }
 }
 
-/// Returns the numbers of the pages that have these bytes.
+/// Returns the numbers of the pages that a range of bytes touches.
 fn pages_of(range: &Range<usize>) -> Range<usize> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
 }

@@ -21,6 +21,9 @@ use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
 use crate::kit::faults::Cut;
 use crate::kit::runtime::choice::below;
 
+/// Prefix of the file name of a segment. The number of the segment follows, in hexadecimal.
+const SEGMENT_PREFIX: &str = "log-";
+
 /// Error number of the system for data that a disk cannot read.
 const EIO: i32 = 5;
 
@@ -31,7 +34,7 @@ pub(crate) const CORRUPTED_BYTES: usize = 3;
 #[derive(Clone, Default)]
 pub struct SimFolder {
     disk: Arc<Mutex<BusyDisk<Files>>>,
-    /// Number of processes that had ended when this process attached.
+    /// Number of processes that had ended when this process attached. The handle is dead once another one has ended.
     ended_processes_at_attach: u64,
     space: Arc<Mutex<Space>>,
 }
@@ -48,10 +51,12 @@ struct Space {
 }
 
 impl Space {
+    /// Returns the space that is left beside these files, or `None` if there is no limit.
     fn free_bytes(&self, files: &Files) -> Option<usize> {
         self.capacity.map(|capacity| capacity.saturating_sub(files.used_bytes() + self.device_bytes))
     }
 
+    /// Checks that `growth` more bytes fit on the disk, and records it if they do not.
     fn admit(&mut self, files: &Files, growth: usize) -> io::Result<()> {
         if growth > 0 && self.free_bytes(files).is_some_and(|free| free < growth) {
             self.has_run_out = true;
@@ -75,11 +80,13 @@ pub struct Files {
     durable_names: Arc<Names>,
     /// Changes of names since the last sync of the folder.
     unsynced_name_changes: Vec<NameChange>,
+    /// The files by their IDs, which are like inode numbers.
     files: SortedMap<u64, CachedFile>,
     /// Highest ID of a file so far.
     last_file_id: u64,
     /// The files that stay even without a name, once for each of their handles.
     pinned_file_ids: Vec<u64>,
+    /// The bytes of the last write, which bit rot hits more often than others.
     last_write: Extent,
 }
 
@@ -95,8 +102,9 @@ struct Extent {
 enum NameChange {
     /// Gives a name to the new file with this ID.
     Add(String, u64),
+    /// Gives the file with the first name the second one.
     Rename(String, String),
-    /// Renames all files whose names begin with a prefix.
+    /// Replaces the first prefix by the second one in all names that begin with it.
     RenamePrefix(String, String),
     Remove(String),
 }
@@ -108,12 +116,26 @@ pub struct Change(FileOperation);
 #[derive(Clone, Debug)]
 enum FileOperation {
     Name(NameChange),
+    /// Syncs the folder, which makes the names of its files durable.
     SyncNames,
+    /// Syncs the parent of the folder, which makes the folder itself durable.
     SyncOwnName,
-    Write { file_id: u64, offset: usize, bytes: Bytes },
-    SetLength { file_id: u64, length: usize },
-    SyncFile { file_id: u64 },
-    FailSync { file_id: u64, drops_pages: bool },
+    Write {
+        file_id: u64,
+        offset: usize,
+        bytes: Bytes,
+    },
+    SetLength {
+        file_id: u64,
+        length: usize,
+    },
+    SyncFile {
+        file_id: u64,
+    },
+    FailSync {
+        file_id: u64,
+        drops_pages: bool,
+    },
 }
 
 /// The durable contents of a folder.
@@ -153,7 +175,7 @@ impl SimFolder {
         lock(&self.disk).recent().len()
     }
 
-    /// Checks that one of these changes creates, renames or removes a file.
+    /// Checks whether a [pending](Self::pending) change creates, renames or removes a file.
     pub fn is_renaming(&self) -> bool {
         lock(&self.disk).recent().iter().any(|Change(operation)| matches!(operation, FileOperation::Name(_)))
     }
@@ -217,8 +239,8 @@ impl SimFolder {
         lock(&self.disk).disk_faults = disk_faults;
     }
 
-    /// Damages a few stored bytes permanently, and returns how many. The disk reports some of them when they are read. Others
-    /// have a flipped bit.
+    /// Damages a few stored bytes permanently, and returns how many. Each gets a flipped bit, or its sector becomes
+    /// unreadable.
     pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         let file_ids: Vec<u64> = image.names.values().copied().collect();
@@ -238,28 +260,31 @@ impl SimFolder {
                 continue;
             }
             // The used part of a file is hit more often than the empty rest.
-            let used_length = (0..content.len()).rfind(|position| content[*position] != 0).unwrap_or(0) + 1;
+            let last_nonzero_position = (0..content.len()).rfind(|position| content[*position] != 0);
+            let used_length = last_nonzero_position.unwrap_or(0) + 1;
             let end = if rng.chance(3, 4) { used_length } else { content.len() };
             let position = if hits_last_write {
                 last_write.offset + below(rng, last_write.length.max(1))
             } else {
                 below(rng, end)
             };
-            // In half of the cases the disk detects the damage, and the sector becomes unreadable.
-            let bit = rng.below(16);
-            lock(&self.disk).change(|files| match bit {
-                0..8 => files.cached_file_mut(*file_id).flip(position, 1 << bit),
-                _ => files.cached_file_mut(*file_id).lose_sector(position),
+            // Rolls 0 to 7 name the bit that flips. With the other eight, the disk detects the damage.
+            let roll = rng.below(16);
+            lock(&self.disk).change(|files| {
+                let file = files.cached_file_mut(*file_id);
+                if roll < 8 { file.flip(position, 1 << roll) } else { file.lose_sector(position) }
             });
         }
         flip_count
     }
 
-    /// Finds the newest copy of these bytes, unless it is in one of the last `spared_segments` segments. Returns the name of its segment,
-    /// and its offset. Older copies belong to other writes, which were truncated or moved.
+    /// Finds the newest copy of `payload` in the log, and returns the name of its segment and its offset there. Returns
+    /// `None` if that copy is in one of the last `spared_segments` segments.
+    ///
+    /// Older copies are ignored: they belong to other writes, which were truncated or moved.
     pub(crate) fn locate(&self, payload: &[u8], spared_segments: usize) -> Option<(String, usize)> {
         let image = self.image();
-        let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
+        let segments = image.names.iter().filter(|(name, _)| name.starts_with(SEGMENT_PREFIX));
         for (segments_after, (name, file_id)) in segments.rev().enumerate() {
             let Some(content) = image.files.get(file_id) else { continue };
             let bytes = content.copy(0..content.len());
@@ -272,7 +297,8 @@ impl SimFolder {
 
     /// Inverts [`CORRUPTED_BYTES`] bytes of a file, if it exists.
     ///
-    /// If the name was given to a new file and that is not durable yet, this hits the old one, which `content` returns.
+    /// If the name has passed to another file without a sync, this damages the file that durably has the name. That is
+    /// the one that [`content`](Self::content) reads.
     pub(crate) fn corrupt(&self, name: &str, offset: usize) {
         lock(&self.disk).change(|files| {
             if let Some(file_id) = files.durable_names.get(name).or(files.visible_names.get(name)).copied() {
@@ -308,7 +334,7 @@ impl SimFolder {
         lock(&self.disk).now().visible_names.contains_key(name)
     }
 
-    /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file frees space.
+    /// Lets the files grow by only `free_space` bytes from now on. `None` lifts the limit. Deleting a file frees space.
     pub(crate) fn limit(&self, free_space: Option<u64>) {
         let free_space = free_space.and_then(|free_space| usize::try_from(free_space).ok());
         lock(&self.space).capacity =
@@ -325,7 +351,7 @@ impl SimFolder {
 
     /// Returns the number of the segment that a log writes to.
     pub(crate) fn current_segment(&self) -> Option<u64> {
-        let segment_number = |name: &String| u64::from_str_radix(name.strip_prefix("log-")?, 16).ok();
+        let segment_number = |name: &String| u64::from_str_radix(name.strip_prefix(SEGMENT_PREFIX)?, 16).ok();
         lock(&self.disk).now().visible_names.keys().rev().find_map(segment_number)
     }
 
@@ -374,6 +400,7 @@ impl SimFolder {
         }
     }
 
+    /// Passes an operation to the disk, unless the disk is full. A fault may misdirect a write.
     fn submit(&self, mut operation: FileOperation) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
@@ -388,6 +415,7 @@ impl SimFolder {
         {
             let length = disk.now().length(*file_id);
             let shift = to_usize(sectors) * SECTOR_BYTES;
+            // The offset wraps around at the end of the file. In an empty file it is 0.
             *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
         }
@@ -556,7 +584,8 @@ impl Contents for Files {
 
     fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
         let keeps_unsynced_folder = rng.chance(1, 2);
-        if !self.is_own_name_durable && (cut == Cut::Lost || !keeps_unsynced_folder) {
+        let loses_folder = !self.is_own_name_durable && (cut == Cut::Lost || !keeps_unsynced_folder);
+        if loses_folder {
             *self = Files { last_file_id: self.last_file_id, ..Files::default() };
             return Loss::default();
         }
@@ -570,7 +599,7 @@ impl Contents for Files {
             loss += file.lose_power(cut, rng);
         }
         let named_file_ids: Vec<u64> = self.durable_names.values().copied().collect();
-        self.files.retain(|file, _| named_file_ids.contains(file));
+        self.files.retain(|file_id, _| named_file_ids.contains(file_id));
         self.visible_names = Arc::clone(&self.durable_names);
         loss
     }
@@ -604,7 +633,7 @@ impl Folder for SimFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // The unsynced names are still in the journal, so a later sync can succeed.
+        // A failure changes nothing: the unsynced names are still in the journal, so a later sync can succeed.
         self.sync_or_fail(FileOperation::SyncNames, |_| None)
     }
 

@@ -87,7 +87,7 @@ pub fn copy(
     Ok(OfflineBackup { durable, file })
 }
 
-/// Restores a backup to a disk. `write` writes it.
+/// Opens and checks a backup, and passes it to `write`, which restores it to a disk.
 ///
 /// # Errors
 ///
@@ -117,7 +117,8 @@ fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall_clo
         let mut file = offline_backup.file.clone();
         let offset = rng.below(to_u64(file.len()));
         file[to_usize(offset)] ^= 1 << rng.below(8);
-        let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
+        let salt = 0;
+        let open = |folder| SegmentStorage::open_sized(folder, owner, salt, SEGMENT_BYTES);
         let restore = || {
             let damaged = Backup::open(&file[..], owner)?;
             if damaged.check_database().is_err() {

@@ -36,7 +36,9 @@ pub struct CachedFile {
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Change {
+    /// Writes these bytes at this offset.
     Write(usize, Bytes),
+    /// Sets the length of the file.
     Length(usize),
 }
 
@@ -111,6 +113,7 @@ impl CachedFile {
         if self.stale_pages.is_empty() {
             self.disk = self.seen.clone();
         } else {
+            // The stale pages are visible, but no sync writes them.
             for change in dirty_changes.iter() {
                 apply(&mut self.disk, change);
             }
@@ -181,7 +184,7 @@ impl CachedFile {
         loss
     }
 
-    /// Flips a bit on the disk and in memory.
+    /// Flips the bits of `bit_mask` in one byte, on the disk and in memory.
     pub fn flip(&mut self, offset: usize, bit_mask: u8) {
         self.disk.flip(offset, bit_mask);
         self.seen.flip(offset, bit_mask);

@@ -8,6 +8,9 @@ use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
 use rivven_cluster::sorted_map::SortedMap;
 
+/// The salt with which a store is opened only to be read. Its value does not matter.
+pub(crate) const READ_ONLY_SALT: u64 = 0;
+
 /// Adds all batches, which the checkers need, to the durable state of a start from the checkpoint.
 ///
 /// # Errors
@@ -22,8 +25,8 @@ pub(crate) fn with_batches<F: Folder>(
     folder: F,
     owner: &Owner,
 ) -> Result<Durable, StorageError> {
-    let full_read = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
-    // A marker beside the log tells a fresh store from one that replaces a damaged one.
+    let full_read = SegmentStorage::open(ReadOnly(folder), owner, READ_ONLY_SALT)?.recover()?;
+    // A marker beside the log says that the store replaces a quarantined one. The full read does not look at it.
     let has_quarantine_marker =
         resumed.standing == FormationState::Damaged && full_read.standing == FormationState::Fresh;
     let comparisons = [
@@ -78,12 +81,14 @@ pub(crate) fn with_batches_of(mut resumed: Durable, full_logs: &Logs<()>) -> Dur
     resumed
 }
 
-/// Checks that a start has found the last batch of each producer, by which it detects a retry. A summary has only the last few
-/// committed ones, so a truncation below the high watermark may leave none.
+/// Checks that a start has found the last batch of each producer, by which the node detects a retry.
+///
+/// A summary has only the last few committed batches of a producer, so a truncation below the high watermark may leave none.
+/// The partitions for which `may_lack_producers` holds are skipped.
 ///
 /// # Panics
 ///
-/// If one is missing from a log that was never truncated.
+/// If such a batch is missing from any other partition.
 pub(crate) fn check_producers(durable: &Durable, may_lack_producers: impl Fn(PartitionId) -> bool) {
     let logs = durable.logs.stored().into_iter().zip(durable.logs.iter());
     for (summary, (partition, log)) in logs.filter(|(summary, _)| !may_lack_producers(summary.partition)) {

@@ -46,7 +46,7 @@ impl DatabaseDisk {
         self.may_fail = faults.causes_errors();
     }
 
-    /// Completes all writes and syncs. Call this before a node learns that one has returned.
+    /// Completes all writes and syncs. Call this before a node learns that any of them has returned.
     pub(super) fn settle(&self) {
         self.device.settle();
     }
@@ -88,7 +88,7 @@ pub(super) struct Binary<'a, A> {
 
 /// The operations of an operator on a stopped node, with the binary of a release.
 impl NodeDisk {
-    /// Runs a command on the state machine of a binary, and then cuts the power.
+    /// Runs a command of the operator on the state machine of a binary, and then cuts the power.
     fn run_command<A: Application, T>(
         &mut self,
         Binary { app, release }: Binary<'_, A>,
@@ -100,7 +100,7 @@ impl NodeDisk {
         let (cut, mut rng) = power_loss();
         self.database.cut(cut, &mut rng);
         match result {
-            // A binary that was rolled back refuses what a later one has written, and says to use that one.
+            // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
                 if release < self.database.newest_release =>
             {

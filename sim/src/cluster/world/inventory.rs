@@ -1,4 +1,6 @@
-//! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
+//! The simulator's own list of the record batches in a store. Once some have decayed, a full read can no longer list them.
+//!
+//! A batch is identified by its partition and its first offset.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -26,7 +28,7 @@ pub(super) struct Inventory {
     pub(super) original_batches: SortedMap<(PartitionId, Offset), Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     has_decayed: bool,
-    /// Segment and offset of damage outside of payloads.
+    /// Damage outside of payloads, each as the name of a segment and an offset in it.
     pub(super) damaged_headers: Vec<(String, usize)>,
     pub(super) snapshots: SnapshotDamage,
     /// Logs that were ever truncated.
@@ -142,7 +144,8 @@ impl Inventory {
         committed_batches.filter(|batch| !self.decayed_batches.contains(batch)).collect()
     }
 
-    /// Adds the batches to the durable state of a new process, which may or may not include the last write.
+    /// Adds the listed batches to the durable state of a new process. The offsets in that state show whether the last
+    /// write survived.
     pub(super) fn add_batches(&self, resumed: Durable) -> Durable {
         if has_extents(&resumed, &self.logs) {
             return with_batches_of(resumed, &self.logs);

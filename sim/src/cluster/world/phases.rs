@@ -25,7 +25,7 @@ const SERVING_TIME: u64 = 2000;
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Phases {
-    /// Whether a procedure has outlasted the faults.
+    /// Whether an operator is still carrying out a procedure, although the faults have ended.
     awaits_operator: bool,
     /// Whether the consumer groups have processed their backlog.
     is_drained: bool,
@@ -69,10 +69,14 @@ impl Phases {
         now: u64,
         checkers: &mut Checkers,
     ) {
-        // The rows cross the link up to three times: until the refusal, for the estimate, and into the database.
-        let bits_max = 3 * 8 * planned_shape.on_disk.map_or(0, |limits| limits.capacity);
+        // The rows cross the link up to three times: until the node refuses them for lack of space, for its estimate of the
+        // space, and into the database.
+        let state_bytes_max = planned_shape.on_disk.map_or(0, |limits| limits.capacity);
+        let bits_max = 3 * 8 * state_bytes_max;
+        // One kbit/s is one bit per millisecond.
+        let transfer_millis_max = bits_max / planned_shape.link_kbits;
         let transfer_deadline =
-            planned_shape.faults_until + planned_shape.service_bound() + bits_max / planned_shape.link_kbits;
+            planned_shape.faults_until + planned_shape.service_bound() + transfer_millis_max;
         if fetched_bytes > self.fetched_state_bytes
             && now < checkers.recovery.deadline().min(transfer_deadline)
         {
@@ -107,6 +111,8 @@ impl Phases {
         // Until `quorum_until`, a minority of the nodes keeps its faults.
         let has_faulty_minority = now < shape.quorum_until;
         let phase_start = if has_faulty_minority { shape.faults_until } else { shape.quorum_until };
+        // If nothing is committed after the initial snapshot, the cluster has not formed. The minority is then healed
+        // at once.
         if has_faulty_minority && checkers.commit_index() <= BIRTH.index {
             checkers.on_bootstrap_failure();
             shape.quorum_until = now;
@@ -188,6 +194,7 @@ impl Phases {
             checkers.on_converged(shape, present_nodes);
             return true;
         };
+        // The run makes progress as long as the description of the obstacle, a state transfer or a reassignment changes.
         let obstacle_hash =
             xxh3_64(description.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
         if obstacle_hash != self.last_obstacle_hash {
@@ -195,7 +202,9 @@ impl Phases {
             self.obstacle_changed_at = now;
         }
         if now >= shape.ends {
-            // With tiny limits, a plan, a backlog, a fetch or a backup may need longer. It may advance for half as long again.
+            // With tiny limits, a reassignment, a backlog, a fetch or a backup may need longer. While there is
+            // progress, the run may take 1.5 times its planned duration. Its deadline is `service_bound` after the last
+            // progress that counts.
             let extended_end = shape.ends + shape.ends / 2;
             let progress_until =
                 self.obstacle_changed_at.min(extended_end.saturating_sub(shape.service_bound()));

@@ -22,6 +22,9 @@ use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::upgrades::Upgrades;
 use crate::kit::faults::Effects;
 
+/// The host of the only initial member, in a run with a founding record.
+const INITIAL_MEMBER_HOST: u64 = 1;
+
 /// Returns the key from which the seed of a process is derived. `process_number` is its number on the host.
 pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
     host * 10_000 + process_number
@@ -30,6 +33,7 @@ pub(super) fn process_key(host: u64, process_number: u64) -> u64 {
 /// The software on all hosts. Times are in milliseconds.
 pub(super) struct Roster {
     shape: Shape,
+    /// The plan by which the hosts change their release of the application.
     upgrades: Upgrades,
     /// Latest release of the application.
     latest_release: u16,
@@ -85,7 +89,7 @@ impl Roster {
         if host == self.spare_host() { 0 } else { self.shape.first_start_at(host) }
     }
 
-    /// Checks that the supervisor of a host starts its node.
+    /// Checks whether the node of a host may start: it is neither stopped by an operator nor retired.
     pub(super) fn is_enabled(&self, host: u64) -> bool {
         let is_retired = self.retired_ids.contains(&self.id(host)) && !self.has_returned(host);
         !self.stopped_hosts.contains(&host) && !is_retired
@@ -151,11 +155,11 @@ impl Roster {
         !self.upgraded_hosts.contains(&host) && self.upgrades.was_rolled_back(host, at_millis)
     }
 
-    /// Returns when the node of a host may bootstrap a cluster.
+    /// Returns the condition under which the node of a host may bootstrap a cluster.
     pub(super) fn founding(&self, host: u64) -> Founding {
         if !self.shape.has_founding_record {
             Founding::Unrestricted
-        } else if host == 1 {
+        } else if host == INITIAL_MEMBER_HOST {
             Founding::ByRecord
         } else {
             Founding::Never

@@ -20,7 +20,7 @@ use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{self, SimFolder};
 use crate::cluster::storage::offline;
-use crate::cluster::storage::resumed::with_batches;
+use crate::cluster::storage::resumed::{READ_ONLY_SALT, with_batches};
 
 /// The simulated medium that holds a store: a block device or a folder.
 pub(super) trait Medium: Send {
@@ -35,8 +35,9 @@ pub(super) trait Medium: Send {
     fn open_offline(&self, owner: &Owner) -> Result<Box<dyn Storage>, StorageError>;
     /// Restores a backup to the empty medium, as the command of an operator does.
     fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
+    /// Moves the store out of the way, so that the next process finds none.
     fn quarantine(&self) -> Result<(), StorageError>;
-    /// Reports all commands as done. Unsynced writes can still be lost.
+    /// Reports all commands to the disk as done. Unsynced writes can still be lost.
     fn settle(&self);
 
     /// Ends the process at a random point of its recent commands.
@@ -70,6 +71,7 @@ pub(super) struct StoredDisk {
     pub(super) medium: Box<dyn Medium>,
     /// `None` while no process runs.
     store: Option<Box<dyn Storage>>,
+    /// Whether a write has begun and the disk has not settled since.
     is_writing: bool,
     /// Whether a damaged store was quarantined. A folder records this itself.
     is_quarantined: bool,
@@ -87,7 +89,8 @@ impl StoredDisk {
         }
     }
 
-    /// Cuts the power right after the command of an operator, and returns its result. All that it did must be durable.
+    /// Cuts the power right after the command of an operator, whose effects must be durable by then. Passes its
+    /// `result` through.
     pub(super) fn cut_power_after_command<T>(&self, result: T) -> T {
         self.medium.settle();
         let (cut, mut rng) = offline::power_loss();
@@ -112,6 +115,7 @@ impl StoredDisk {
         }
         let has_disk_fault = self.medium.disk_faults().causes_errors();
         let opened = match self.medium.open(owner, &self.inventory) {
+            // Without an active fault, the error is permanent.
             Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !has_disk_fault => {
                 self.quarantine()?;
                 self.medium.open(owner, &self.inventory)
@@ -148,7 +152,8 @@ impl StoredDisk {
         self.is_writing = false;
     }
 
-    /// Completes a task of a store that has decayed, and checks whether it is intact again.
+    /// Records the result of a scrub or repair task, if the store has decayed. After a whole pass of the scrub, checks
+    /// whether the store is intact again, unless it `has_failed`.
     pub(super) fn end_upkeep(
         &mut self,
         owner: &Owner,
@@ -169,7 +174,7 @@ impl StoredDisk {
             }
         }
         if matches!(result, UpkeepResult::Scrubbed(scrub) if scrub.ends_pass) && !has_failed {
-            let read_only_store = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
+            let read_only_store = SegmentStorage::open(ReadOnly(folder.attach()), owner, READ_ONLY_SALT);
             if let Ok(durable) = read_only_store.and_then(|mut store| store.recover()) {
                 self.inventory.on_verified(&durable);
             }
@@ -187,6 +192,7 @@ impl StoredDisk {
         Decay::plan(self.medium.folder()?, &self.inventory, owner, partition, batches.first()?, hits_header)
     }
 
+    /// Does the planned damage, after it has saved the contents of the batches that will be lost.
     pub(super) fn decay(&mut self, decay: Decay) {
         for &(partition, offset) in &decay.lost_batches {
             let batches = self.store().read(&single_batch_read(partition, offset)).unwrap_or_default();
@@ -217,6 +223,7 @@ impl StoredDisk {
         if image.is_empty() {
             self.is_quarantined = false;
         }
+        // The new inventory has not seen the writes that are in the image.
         let is_foreign = !image.is_empty();
         self.inventory = Inventory::new(is_foreign);
         self.medium.replace(image);
@@ -237,7 +244,8 @@ fn open_redb(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError
 }
 
 fn open_segments(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
-    SegmentStorage::open_sized(folder, owner, owner.node.value(), SEGMENT_BYTES)
+    let salt = owner.node.value();
+    SegmentStorage::open_sized(folder, owner, salt, SEGMENT_BYTES)
 }
 
 #[cfg(feature = "cluster")]
@@ -309,16 +317,20 @@ impl Medium for SimFolder {
         let will_misdirect = self.disk_faults().misdirects_by.is_some();
         let folder_before_start = will_misdirect.then(|| self.duplicate());
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
+        // A start from the checkpoint lists no batches, but the checkers need them. They come from a full read of the
+        // store, or from the inventory if decay would make that read fail.
         if inventory.has_decayed() && !starts_after_quarantine(&resumed) {
             return Ok((Box::new(store), inventory.add_batches(resumed)));
         }
         // A start writes the last record again. If that is misdirected, the disk no longer has what the start has read.
+        let has_booted_before = resumed.boot != BootId::default();
         let folder_to_read = match folder_before_start {
-            Some(folder_before_start) if resumed.boot != BootId::default() => folder_before_start,
+            Some(folder_before_start) if has_booted_before => folder_before_start,
             _ => self.attach(),
         };
         match with_batches(resumed, folder_to_read, owner) {
-            // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
+            // The full read has found damage that the start has not. Bit rot may have hit the only copy of a batch, and the
+            // checkers expect such a node to start empty. So let the store find the damage, and quarantine itself.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);
@@ -376,8 +388,11 @@ impl Medium for SimFolder {
 /// A copy of the content of a disk.
 #[derive(PartialEq)]
 pub(super) enum Image {
+    /// Of the model of a store.
     Durable(Box<BatchImage>),
+    /// Of a block device with redb.
     Blocks(Content),
+    /// Of a folder with a segment log.
     Files(folder::Image),
 }
 

@@ -59,15 +59,18 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
 struct Run<'a, R: DatabaseRig> {
     medium: R::Medium,
     seed: u64,
+    /// The expected contents after each commit, by its number.
     history: &'a [Contents],
     /// The last commit whose sync has succeeded.
     last_synced_commit: u64,
 }
 
 impl<R: DatabaseRig> Run<'_, R> {
-    /// Opens the database and commits, until the first error.
+    /// Opens the database and commits, until the first error. Returns the database, unless a failed sync kept it from
+    /// opening.
     fn run_process(&mut self, rng: &mut Stream) -> Option<R::Database> {
-        let (mut database, recovered_commit) = self.open(rng.chance(1, 6))?;
+        let fails_first_sync = rng.chance(1, 6);
+        let (mut database, recovered_commit) = self.open(fails_first_sync)?;
         for transaction in recovered_commit + 1..=recovered_commit + rng.below(COMMITS_MAX + 1) {
             self.set_sync_fault(false);
             apply::<R>(&mut database, self.seed, transaction);

@@ -17,8 +17,8 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply, commit, committed_contents, contents,
-    create, history, last_commit, rows_after, sync, view_of,
+    Contents, FIRST_VERSION, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply, commit, committed_contents,
+    contents, create, history, last_commit, rows_after, sync, view_of,
 };
 use super::block_device::Cut;
 
@@ -26,7 +26,9 @@ use super::block_device::Cut;
 const TRANSACTIONS: u64 = 12;
 /// Number of child processes that a test kills inside `commit`.
 const KILL_COUNT: usize = 40;
-/// Length of a read of the file of a view, in bytes.
+/// Number of rows that a copy takes between two restarts.
+const ROWS_PER_RESTART: usize = 2;
+/// Length of each read while the file of a view is copied, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
 /// Checks that a view shows exactly the commits before it, and that commands are deterministic.
@@ -57,8 +59,8 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
 
 /// Checks that a crash leaves the rows and the journal of one commit, which is not older than the last sync.
 ///
-/// On a [`Directory`], this starts the running program again as a child process, with the same test or the same arguments. That
-/// must reach the same call.
+/// On a [`Directory`], this starts the running program again as a child process, with the same test or the same
+/// arguments. The child must reach the same call of this function.
 ///
 /// # Panics
 ///
@@ -74,6 +76,7 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
     }
 }
 
+/// Runs in the child process: commits transactions until the parent kills it.
 fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     let mut database = create::<R>(&R::Medium::at(&plan.path).expect("it has a path"));
     // Some engines write only when they sync. In the others, nearly all kills of a synced commit would hit the wait for
@@ -81,12 +84,13 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
     let always_syncs = plan.last_survived.is_multiple_of(2);
     for transaction in 1..u64::MAX {
         apply::<R>(&mut database, seed, transaction);
-        plan.commit(transaction, || {
-            commit(&mut database, transaction, always_syncs || transaction + 1 == plan.last_survived)
-        });
+        // All children sync transaction `last_survived - 1`, which the parent then expects to find.
+        let syncs = always_syncs || transaction + 1 == plan.last_survived;
+        plan.commit(transaction, || commit(&mut database, transaction, syncs));
     }
 }
 
+/// Kills child processes inside their commits, and checks the database that each has left.
 fn kill_inside_commits<R: DatabaseRig>(test_name: &str, seed: u64) {
     let mut twin_history = Vec::new();
     let mut rng = Seed::new(seed).stream("kills", 0);
@@ -98,10 +102,12 @@ fn kill_inside_commits<R: DatabaseRig>(test_name: &str, seed: u64) {
         if to_usize(recovered_commit) >= twin_history.len() {
             twin_history = history::<R>(seed, recovered_commit + TRANSACTIONS);
         }
-        check_after_crash(recovered_commit, &recovered, &twin_history, last_survived - 1, Cut::Killed);
+        let last_synced_commit = last_survived - 1;
+        check_after_crash(recovered_commit, &recovered, &twin_history, last_synced_commit, Cut::Killed);
     }
 }
 
+/// Crashes a simulated disk in each way during each commit, and checks the database that is left.
 fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = history::<R>(seed, TRANSACTIONS);
     let mut rng = Seed::new(seed).stream("crashes", 0);
@@ -112,20 +118,22 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
         let medium = R::Medium::default();
         let mut database = create::<R>(&medium);
         let mut last_synced_commit = 0;
-        for number in 1..=last_transaction {
+        for transaction in 1..=last_transaction {
             medium.settle();
             let syncs = rng.chance(1, 2);
-            apply::<R>(&mut database, seed, number);
-            commit(&mut database, number, syncs);
-            if syncs && number < last_transaction {
-                last_synced_commit = number;
+            apply::<R>(&mut database, seed, transaction);
+            commit(&mut database, transaction, syncs);
+            // The crash may interrupt the last commit, even if that syncs.
+            if syncs && transaction < last_transaction {
+                last_synced_commit = transaction;
             }
         }
+        // The next transaction is open at the crash.
         apply::<R>(&mut database, seed, last_transaction + 1);
         medium.cut(cut, &mut rng);
         drop(database);
-        let (number, recovered) = reopen::<R>(&medium);
-        check_after_crash(number, &recovered, &history, last_synced_commit, cut);
+        let (recovered_commit, recovered) = reopen::<R>(&medium);
+        check_after_crash(recovered_commit, &recovered, &history, last_synced_commit, cut);
     }
 }
 
@@ -170,11 +178,12 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     if copy.copy_method() == CopyMethod::File {
         install(&mut copy, &copy_medium, &[]);
         assert_eq!(
-            contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: 1 }),
+            contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: FIRST_VERSION }),
             Contents::default(),
             "an empty file is a new database"
         );
         let expected = contents(&view);
+        // A later commit must not show in the file of the view. The copy repeats it below.
         apply::<R>(&mut original, seed, TRANSACTIONS + 1);
         commit(&mut original, TRANSACTIONS + 1, SYNC);
         install(&mut copy, &copy_medium, &file_of(&view));
@@ -209,7 +218,8 @@ fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create::<R>(medium);
     for transaction in 1..=TRANSACTIONS {
         apply::<R>(&mut database, seed, transaction);
-        commit(&mut database, transaction, transaction == TRANSACTIONS);
+        let syncs = transaction == TRANSACTIONS;
+        commit(&mut database, transaction, syncs);
     }
     database
 }
@@ -217,7 +227,8 @@ fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
 /// Copies a view row by row, across restarts.
 fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium: &R::Medium) -> R::Database {
     let version = view.version;
-    copy.clear_as(1)
+    // A restore first resets the database to a new one, and then clears it for the version of the rows.
+    copy.clear_as(FIRST_VERSION)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
     copy.commit(&[], NO_SYNC).expect(NO_FAULT);
@@ -232,7 +243,8 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
     let all_rows = contents(view).rows;
     assert!(all_rows.len() > 1, "the commands must create several rows");
     while copied_rows.len() < all_rows.len() {
-        let next_rows = rows_after(view, copied_rows.last().map(|(key, _)| &key[..]), 2);
+        let last_key = copied_rows.last().map(|(key, _)| &key[..]);
+        let next_rows = rows_after(view, last_key, ROWS_PER_RESTART);
         assert!(
             !next_rows.is_empty() && all_rows[copied_rows.len()..].starts_with(&next_rows),
             "`rows` must continue after the given key"
@@ -256,6 +268,7 @@ fn file_of(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
     file
 }
 
+/// Writes `bytes` to a file, as if a node had received them, and installs that file as the database.
 fn install(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
     const NAME: &str = "state.copy";
     let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");

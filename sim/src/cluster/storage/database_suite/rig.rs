@@ -15,6 +15,14 @@ pub(super) const NO_FAULT: &str = "the disk has no fault";
 pub(super) const SYNC: bool = true;
 pub(super) const NO_SYNC: bool = false;
 
+/// Version of the rows of a new database.
+pub(super) const FIRST_VERSION: u16 = 1;
+
+/// Each transaction has this many log indexes: up to four for its commands, and the last one for its other calls.
+const INDEXES_PER_TRANSACTION: u64 = 10;
+/// Number of records that the journal keeps.
+const RECORDS_KEPT: u64 = 3;
+
 /// Distance between the numbers of two records in the journal, so that they differ in several bytes.
 const RECORD_STRIDE: u64 = 255;
 
@@ -37,6 +45,7 @@ pub trait DatabaseRig {
     fn command(rng: &mut Stream) -> Bytes;
 }
 
+/// Keys with their values.
 pub(super) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// What a view contains.
@@ -104,10 +113,11 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 /// Creates a database as a node does, and raises it to its latest version.
 pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
     let mut database = R::open(medium.attach()).expect(NO_FAULT);
-    let new_contents = contents(&VersionedView { view: database.view().expect(NO_FAULT), version: 1 });
+    let new_contents =
+        contents(&VersionedView { view: database.view().expect(NO_FAULT), version: FIRST_VERSION });
     assert_eq!(new_contents, Contents::default(), "a new database must have no rows and no records");
     database.initialize().expect(NO_FAULT);
-    if latest_version(&database) > 1 {
+    if latest_version(&database) > FIRST_VERSION {
         database.raised(&context_at(&database, 1)).expect(NO_FAULT);
     }
     sync(&mut database);
@@ -121,17 +131,19 @@ pub(super) fn sync(database: &mut impl Database) {
 /// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
 pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
     let mut rng = Seed::new(seed).stream("commands", number);
-    // Each transaction has ten log indexes: up to four for its commands, and the last one for the other calls.
+    let first_index = number * INDEXES_PER_TRANSACTION;
+    let command_count = number % 5;
     let apply_command = |step| {
-        let mut context = context_at(database, number * 10 + step);
+        let mut context = context_at(database, first_index + step);
         context.session = Some(LogIndex::new(number));
         database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT)
     };
-    let answers = (0..number % 5).map(apply_command).collect();
-    let context = context_at(database, number * 10 + 9);
+    let answers = (0..command_count).map(apply_command).collect();
+    let context = context_at(database, first_index + INDEXES_PER_TRANSACTION - 1);
     if database.next_deadline().expect(NO_FAULT).is_some_and(|deadline| deadline <= context.time) {
         database.deadline_reached(&context).expect(NO_FAULT);
     }
+    // Each transaction has its own session. Every fourth one ends the session of an earlier transaction.
     if number.is_multiple_of(4) {
         database.session_ended(&context, LogIndex::new(number - 2)).expect(NO_FAULT);
     }
@@ -141,8 +153,8 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
 /// Commits transaction `number` with a new record, and deletes an old one.
 pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
     let new_record = number * RECORD_STRIDE;
-    let old_record = number.saturating_sub(3) * RECORD_STRIDE;
-    // `None` deletes a record, so the journal keeps the last three.
+    let old_record = number.saturating_sub(RECORDS_KEPT) * RECORD_STRIDE;
+    // `None` deletes a record.
     database.commit(&[(old_record, None), (new_record, Some(new_record.to_le_bytes().to_vec()))], sync)?;
     if sync { database.sync_commits() } else { Ok(()) }
 }
@@ -160,14 +172,15 @@ pub(super) fn history<R: DatabaseRig>(seed: u64, transaction_count: u64) -> Vec<
         apply::<R>(&mut twin, seed, number);
         commit(&mut twin, number, NO_SYNC);
         let twin_contents = committed_contents(&twin);
-        let expected: Vec<u64> =
-            (number.saturating_sub(2).max(1)..=number).map(|kept| kept * RECORD_STRIDE).collect();
+        let oldest_kept = number.saturating_sub(RECORDS_KEPT - 1).max(1);
+        let expected: Vec<u64> = (oldest_kept..=number).map(|kept| kept * RECORD_STRIDE).collect();
         assert_eq!(twin_contents.journal, expected, "`commit` must apply all changes of the journal");
         history.push(twin_contents);
     }
     history
 }
 
+/// Returns the number of the last transaction in the journal, or 0 if there is none.
 pub(super) fn last_commit(contents: &Contents) -> u64 {
     contents.journal.last().map_or(0, |record| record / RECORD_STRIDE)
 }

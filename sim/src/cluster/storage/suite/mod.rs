@@ -60,8 +60,31 @@ pub struct Life {
     step_count: u64,
 }
 
-/// Number of partitions.
+/// The topic of all partitions. Its ID is arbitrary.
+const TOPIC: TopicId = TopicId::new(7);
 const PARTITION_COUNT: u64 = 3;
+const PRODUCER_COUNT: u64 = 3;
+/// Number of steps after which the leader epoch of new batches rises.
+const STEPS_PER_EPOCH: u64 = 20;
+
+// Exclusive upper bounds of the random lengths, in bytes.
+const INITIAL_STATE_BYTES_MAX: u64 = 900;
+const STATE_BYTES_MAX: u64 = 5000;
+const COMMAND_BYTES_MAX: u64 = 600;
+const RECORD_BYTES_MAX: u64 = 900;
+
+/// Number of steps after which [`reads_back`] reopens the store.
+const STEPS_PER_REOPEN: u64 = 7;
+/// Number of steps with which a store must continue after a crash.
+const STEPS_AFTER_CRASH: u64 = 25;
+/// Number of steps after which [`check_continues`] reads a copy of the disk.
+const STEPS_PER_COPY: u64 = 8;
+/// Number of processes that open the store in [`survives_its_ends`], one after the other.
+const PROCESS_COUNT: u64 = 6;
+/// Number of steps that fill a store before a sync fails.
+const STEPS_BEFORE_FAILED_SYNC: u64 = 6;
+/// The first crash point. After [`Rig::settle`], no operation is left to interrupt, so only unsynced data is at risk.
+const FIRST_CRASH_POINT: usize = 0;
 
 impl Life {
     /// Creates a generator from a seed.
@@ -84,13 +107,14 @@ impl Life {
     pub fn step(&mut self) -> Step {
         self.step_count += 1;
         let mut batch = WriteBatch { id: WriteId::new(self.step_count), ..WriteBatch::default() };
+        // A node first records its boot, and then the bootstrap of its cluster.
         if self.step_count == 1 {
             batch.boot = Some(self.durable.boot.next());
             return Step::Write(batch);
         }
         if self.durable.snapshot.is_none() {
-            let voters = VoterSet::new([node(1), node(2)].into()).expect("two");
-            let state = self.random_bytes(900);
+            let voters = VoterSet::new([node(1), node(2)].into()).expect("two voters are a valid set");
+            let state = self.random_bytes(INITIAL_STATE_BYTES_MAX);
             batch.snapshot = Some(Snapshot {
                 at: BIRTH,
                 membership: Membership::of_voters(voters.voters().iter().copied()),
@@ -101,7 +125,7 @@ impl Life {
             return Step::Write(batch);
         }
         if let Some(snapshot) = self.saved_snapshot.take() {
-            // The node compacts its log up to its own snapshot, and replaces its log by that of a leader.
+            // The node's own snapshot compacts its log. A snapshot from a leader replaces the log.
             let is_own_snapshot = snapshot.at.index <= self.last_position().index;
             if is_own_snapshot {
                 batch.compact = Some(snapshot);
@@ -112,6 +136,7 @@ impl Life {
         }
         match self.rng.below(8) {
             0 => return self.random_snapshot_save(),
+            // The node restarts.
             1 => batch.boot = Some(self.durable.boot.next()),
             2 => self.add_vote(&mut batch),
             _ => self.add_entries(&mut batch),
@@ -128,10 +153,11 @@ impl Life {
         let mut changes = Vec::new();
         for _ in 0..self.rng.between(1, 6) {
             let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
-            let partition = PartitionId { topic: TopicId::new(7), number: partition_number };
+            let partition = PartitionId { topic: TOPIC, number: partition_number };
             let (start, end) =
                 logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
             let any_offset = Offset::new(self.rng.between(start, end + 1));
+            // Two thirds of the changes are appends, so that the logs grow.
             let operation = match self.rng.below(24) {
                 0 => What::Remove,
                 1 => What::Restart(Offset::new(self.rng.between(start, end + 10))),
@@ -148,12 +174,12 @@ impl Life {
     }
 
     fn random_batch(&mut self, first: Offset) -> Batch {
-        let value = self.random_bytes(900);
+        let value = self.random_bytes(RECORD_BYTES_MAX);
         let count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
         let records_of_batch = vec![Record { key: None, value }; to_usize(count)];
-        let producer = ProducerId::new(self.rng.below(3));
+        let producer = ProducerId::new(self.rng.below(PRODUCER_COUNT));
         let stamp = self.rng.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
-        let epoch = LeaderEpoch::new(self.step_count / 20);
+        let epoch = LeaderEpoch::new(self.step_count / STEPS_PER_EPOCH);
         let time = WallSeconds(u32::try_from(self.rng.below(1 << 32)).expect("32 bits"));
         Batch { first, epoch, count, stamp, time, records: records::encode(&records_of_batch) }
     }
@@ -172,6 +198,8 @@ impl Life {
         for (partition, log) in self.records.iter() {
             let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
+            // The limit is less than some batches have, so some reads end early. A store may return fewer batches than
+            // the model.
             let read = Read { partition, from, until, bytes: 1500 };
             let batches = store.read(&read)?;
             let expected = self.records.read(&read);
@@ -223,7 +251,7 @@ impl Life {
         };
         let term = self.durable.hard_state.term;
         for index in first_index..first_index + self.rng.between(1, 6) {
-            let command = self.random_bytes(600);
+            let command = self.random_bytes(COMMAND_BYTES_MAX);
             batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
         }
     }
@@ -232,10 +260,12 @@ impl Life {
     fn random_snapshot_save(&mut self) -> Step {
         let snapshot_index = self.snapshot_position().index.value();
         let last_index = self.last_position().index.value();
+        // A snapshot from a leader is up to three entries beyond the end of the log.
         let index = LogIndex::new(self.rng.between(snapshot_index + 1, last_index + 4));
         let term = self.durable.hard_state.term.max(Term::new(1));
         let membership = Membership::of_voters([node(1), node(2)]);
-        let snapshot = Snapshot { at: Position { index, term }, membership, state: self.random_bytes(5000) };
+        let snapshot =
+            Snapshot { at: Position { index, term }, membership, state: self.random_bytes(STATE_BYTES_MAX) };
         self.saved_snapshot = Some(snapshot.clone());
         Step::Save(snapshot)
     }
@@ -282,7 +312,7 @@ pub fn reads_back<R: Rig>(seed: u64, step_count: u64) {
     assert_eq!(store.recover(), Ok(Durable::default()));
     for step_number in 0..step_count {
         let step = advance(&rig, &mut store, &mut generator);
-        if step_number % 7 == 0 {
+        if step_number % STEPS_PER_REOPEN == 0 {
             drop(store);
             rig.settle();
             store = rig.open().expect("a sound disk");
@@ -339,8 +369,8 @@ fn check_continues<R: Rig>(
     carry_out(&mut store, &repeated_step).expect("a sound disk");
     rig.settle();
     generator.done(step);
-    for step_number in 0..25 {
-        if step_number % 8 == 0 {
+    for step_number in 0..STEPS_AFTER_CRASH {
+        if step_number % STEPS_PER_COPY == 0 {
             let disk_copy = rig.copy();
             let mut reopened_store = disk_copy
                 .open()
@@ -396,7 +426,7 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
     let mut generator = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     let mut interrupted_step = None;
-    for process_number in 0..6 {
+    for process_number in 0..PROCESS_COUNT {
         if rng.chance(1, 2) {
             // The power fails right after a start.
             check_survives_power_loss(&rig, &mut rng, &format!("process {process_number}"));
@@ -404,13 +434,14 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         let mut store = rig.open().unwrap_or_else(|error| panic!("process {process_number}: {error}"));
         rig.settle();
         let recovered = store.recover().expect("it was opened");
+        // The interrupted step may have become durable. If the store differs from the model, it must have.
         if let Some(step) = interrupted_step.take()
             && recovered != generator.durable
         {
             generator.done(&step);
         }
         assert!(recovered == generator.durable, "process {process_number} finds another state");
-        // No batch of this process refers to a snapshot that the last one has saved.
+        // No batch of this process refers to a snapshot that the previous process has saved.
         generator.take_saved();
         generator.check_records(&mut store);
         for _ in 0..rng.between(1, 12) {
@@ -439,7 +470,7 @@ fn check_survives_power_loss<R: Rig>(rig: &R, rng: &mut Stream, context: &str) -
     let read = || rig.open().and_then(|mut store| store.recover().map(|recovered| (store, recovered)));
     let (store, recovered) = read().unwrap_or_else(|error| panic!("{context}: {error}"));
     rig.settle();
-    rig.cut(0, rng);
+    rig.cut(FIRST_CRASH_POINT, rng);
     drop(store);
     let (_, recovered_again) = read().unwrap_or_else(|error| panic!("{context}, then a power loss: {error}"));
     assert_eq!(recovered_again, recovered, "{context}, then a power loss");
@@ -454,9 +485,10 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     let mut generator = Life::new(seed);
     let mut rng = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
-    for _ in 0..6 {
+    for _ in 0..STEPS_BEFORE_FAILED_SYNC {
         advance(&rig, &mut store, &mut generator);
     }
+    // The sync of a batch is to fail, so carry out the saves that come before the next one.
     let step = loop {
         let step = generator.step();
         if matches!(step, Step::Write(_)) {
@@ -471,7 +503,7 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     rig.fail_next_sync();
     assert!(carry_out(&mut store, &step).is_err(), "the sync failed");
     rig.settle();
-    rig.kill(0, &mut rng);
+    rig.kill(FIRST_CRASH_POINT, &mut rng);
     drop(store);
     let recovered = check_survives_power_loss(&rig, &mut rng, "a failed sync");
     let state_before = generator.durable.clone();
@@ -552,21 +584,24 @@ macro_rules! storage_suite {
             #[test]
             fn written_data_is_read_back() {
                 for seed in 1..=4 {
-                    suite::reads_back::<$rig>(seed, 120);
+                    let step_count = 120;
+                    suite::reads_back::<$rig>(seed, step_count);
                 }
             }
 
             #[test]
             fn batch_is_atomic_at_every_power_loss_point() {
                 for seed in 1..=3 {
-                    suite::survives_every_cut::<$rig>(seed, 40);
+                    let step_count = 40;
+                    suite::survives_every_cut::<$rig>(seed, step_count);
                 }
             }
 
             #[test]
             fn data_recovered_after_a_kill_survives_a_power_loss() {
                 for seed in 1..=3 {
-                    suite::keeps_what_a_process_finds::<$rig>(seed, 40);
+                    let step_count = 40;
+                    suite::keeps_what_a_process_finds::<$rig>(seed, step_count);
                 }
             }
 
@@ -589,7 +624,9 @@ macro_rules! storage_suite {
             #[test]
             fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
                 for seed in 1..=3 {
-                    suite::makes_nothing_up::<$rig>(seed, 40, 60);
+                    let step_count = 40;
+                    let try_count = 60;
+                    suite::makes_nothing_up::<$rig>(seed, step_count, try_count);
                 }
             }
         }

@@ -26,13 +26,15 @@ use crate::cluster::storage::offline::{self, OfflineBackup, SurvivorState};
 
 /// The disk of a node. At most one write of its log is in progress.
 pub(super) struct NodeDisk {
+    /// The store, with the Raft log and the records.
     log: LogDisk,
-    /// The file of a state on disk.
+    /// The database, if the application keeps its state on disk.
     pub(super) database: DatabaseDisk,
     /// Whether an idle store does its maintenance.
     pub(super) is_compaction_enabled: bool,
+    /// `None` while no write is in progress.
     pending_write: Option<PendingWrite>,
-    /// The last upkeep, with its result.
+    /// The last task of the scrub or the repair, with its result, until the world takes it.
     last_upkeep: Option<(Upkeep, UpkeepResult)>,
     /// Whether a change of the store has failed in this process.
     has_failed: bool,
@@ -55,11 +57,13 @@ enum LogDisk {
     Stored(Box<StoredDisk>),
 }
 
+/// A model of a store, in memory.
 #[derive(Default)]
 struct BatchDisk {
     durable: Durable,
     /// Records of the partitions.
     records: Logs<Bytes>,
+    /// The batch that is being written. A crash may keep or lose it.
     in_flight: Option<WriteBatch>,
     disk_faults: DiskFaults,
 }
@@ -76,7 +80,8 @@ pub(super) struct DatabaseDisk {
     pub(super) may_fail: bool,
     /// Whether it may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
-    /// Whether the node has had a state in this database, and a directory in which to receive the next one.
+    /// Whether the database must have a state from now on. That holds once the node has restored a whole state into it,
+    /// and has a directory with space for a copy.
     pub(super) must_have_state: bool,
     /// Capacity in bytes, if an operator has added space.
     pub(super) enlarged_capacity: Option<u64>,
@@ -136,7 +141,7 @@ impl NodeDisk {
         }
     }
 
-    /// Forces a recovery with this node alone. Its process must have ended.
+    /// Makes this node the only member of its cluster, as `recover --unsafe` does. Its process must have ended.
     pub(super) fn force_recovery(
         &mut self,
         owner: &Owner,
@@ -209,7 +214,8 @@ impl NodeDisk {
                 Ok(())
             }
             LogDisk::Stored(disk) => {
-                // This simulates damage, so the faults of the disk must not hit it. They stay active for the next start.
+                // The simulator does this, not the node, so the faults of the disk must not hit it. They stay active
+                // for the next start.
                 let faults = disk.medium.disk_faults();
                 disk.medium.set_disk_faults(DiskFaults::default());
                 let result = disk.quarantine();
@@ -283,7 +289,7 @@ impl NodeDisk {
         has_changed
     }
 
-    /// Returns the files of a segment log. Other disks have none.
+    /// Returns the name and the bytes of each file of a segment log. Other disks have none.
     pub(super) fn files(&self) -> Vec<(String, Vec<u8>)> {
         self.folder().map(|folder| folder.image().to_files()).unwrap_or_default()
     }
@@ -338,7 +344,7 @@ impl NodeDisk {
         }
     }
 
-    /// Reclaims all that an idle store would, and makes that visible in its [files](Self::files).
+    /// Runs the compaction of an idle store to its end, and makes the result visible in its [files](Self::files).
     pub(super) fn finish_compaction(&mut self) {
         if let Some(disk) = self.stored_disk() {
             // Each call does one step, and returns whether more remain.
@@ -347,7 +353,8 @@ impl NodeDisk {
         }
     }
 
-    /// Undoes the decay of batches without the node.
+    /// Runs a repair task that the simulator has made, without the node's knowledge. Declines if the disk has failed or
+    /// has a fault.
     pub(super) fn undo_decay(&mut self, task: &Upkeep) -> UpkeepResult {
         self.run_deferred_write();
         if self.has_failed || self.has_faults() {
@@ -357,7 +364,7 @@ impl NodeDisk {
         disk.store().upkeep(task).unwrap_or(UpkeepResult::Declined)
     }
 
-    /// Completes a task of upkeep.
+    /// Records the result of a task of the scrub or the repair.
     pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
         let has_failed = self.has_failed;
         if let Some(disk) = self.stored_disk() {
@@ -365,7 +372,7 @@ impl NodeDisk {
         }
     }
 
-    /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
+    /// Lets the files of a segment log grow by only `free_space` bytes. `None` lifts the limit.
     pub(super) fn limit_free_space(&mut self, free_space: Option<u64>) {
         if let Some(folder) = self.folder() {
             folder.limit(free_space);
@@ -377,7 +384,7 @@ impl NodeDisk {
         self.folder().is_some_and(SimFolder::has_run_out_of_space)
     }
 
-    /// Returns the batches of records in a production store.
+    /// Returns the simulator's list of the record batches in a production store, or `None` for the model of a store.
     pub(super) fn inventory(&self) -> Option<&Inventory> {
         match &self.log {
             LogDisk::Batches(_) => None,
@@ -385,13 +392,13 @@ impl NodeDisk {
         }
     }
 
-    /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has.
+    /// Damages the snapshot of a segment log, unless it is damaged already. Returns whether it has done any damage.
     pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
         let Some(StoredDisk { medium, inventory, .. }) = self.stored_disk() else { return false };
         medium.folder().is_some_and(|folder| inventory.snapshots.damage(folder, random_offset))
     }
 
-    /// Records that the node has reported the repair.
+    /// Records that the node has reported the repair of its snapshot at `index`.
     pub(super) fn on_snapshot_repaired(&mut self, index: LogIndex) {
         if let Some(disk) = self.stored_disk() {
             disk.inventory.snapshots.on_repaired(index);
@@ -405,7 +412,7 @@ impl NodeDisk {
         inventory.snapshots.is_damaged(folder, inventory.snapshots.current_position)
     }
 
-    /// Checks whether the store has replaced a segment that was damaged outside of payloads by a `.gap` file.
+    /// Checks whether the store has put a `.gap` file in the place of a segment with a damaged header.
     pub(super) fn has_replaced_segment(&mut self) -> bool {
         let Some(folder) = self.folder() else { return false };
         let Some(inventory) = self.inventory() else { return false };

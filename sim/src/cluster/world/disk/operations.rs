@@ -10,7 +10,8 @@ use super::{LogDisk, NodeDisk, PendingWrite};
 use crate::cluster::storage::block_device::DiskFaults;
 
 impl NodeDisk {
-    /// Starts the task of a write. If the disk `is_deferred`, a snapshot that is saved meanwhile comes first.
+    /// Starts the task of a write. If it `is_deferred`, it runs when its result is due or before the next task, so a
+    /// snapshot that a job saves meanwhile comes first.
     pub(in crate::cluster::world) fn submit(&mut self, task: StoreTask, is_deferred: bool) {
         self.pending_write = Some(PendingWrite::Deferred(task));
         if !is_deferred {
@@ -68,7 +69,7 @@ impl NodeDisk {
         self.last_upkeep.take()
     }
 
-    /// Checks for a fault that is meant for a write of the node.
+    /// Checks for an active fault. Upkeep is declined then, so that it does not use up a fault that is meant for a write.
     pub(super) fn has_faults(&self) -> bool {
         let faults = self.disk_faults();
         faults.causes_errors() || faults.misdirects_by.is_some()

@@ -28,9 +28,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// The disk of one process.
 pub(crate) struct SimDisk {
     pub(super) host: u64,
+    /// ID of the node on that host.
     pub(super) node: u64,
     pub(super) disk: Arc<Mutex<NodeDisk>>,
-    /// The tasks that pause during a lone write, if the process has a dedicated runtime.
+    /// Pauses the tasks of the process while an idle node writes on its own thread. `None` without a dedicated runtime.
     pub(super) dedicated_runtime_gate: Option<PauseGate>,
     /// Source of the durations of all operations.
     pub(super) rng: Stream,
@@ -47,7 +48,7 @@ pub(super) struct PendingOperation {
 }
 
 impl SimDisk {
-    /// In half of all processes, makes the tasks pause during a lone write, as they do on a dedicated runtime.
+    /// Gives half of all processes a dedicated runtime, whose tasks pause while an idle node writes on its own thread.
     pub(crate) fn choose_runtime(&mut self, pause_gate: &PauseGate) {
         let is_dedicated = self.rng.chance(1, 2);
         self.dedicated_runtime_gate = is_dedicated.then(|| pause_gate.clone());
@@ -89,7 +90,8 @@ impl Disk for SimDisk {
         self.finish_later(Completion::Written(batch.id, result));
     }
 
-    /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
+    /// Pauses the process during the write, however slow the disk is. The real disk stops doing that after a few slow
+    /// writes.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
         let Some(pause_gate) = self.dedicated_runtime_gate.clone() else { return };
@@ -121,6 +123,7 @@ impl Disk for SimDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         if job.uses_state_machine() || job.uses_copy() {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
+            // The job takes its first step without asking, and asks the closure before each further one.
             let mut remaining_steps = 1..self.rng.between(1, 100);
             let result = job.run_while(|| remaining_steps.next().is_some());
             let duration = Duration::from_micros(self.rng.below(2000));

@@ -22,6 +22,9 @@ use crate::kit::quic::entropy::provider;
 use crate::kit::quic::socket::{Datagrams, SimSocket};
 use crate::kit::trace::Trace;
 
+/// The port to bind in order to get any free one.
+pub(crate) const ANY_PORT: u16 = 0;
+
 /// State that all sockets of a run share.
 #[derive(Clone)]
 pub(crate) struct NetworkState {
@@ -53,7 +56,8 @@ impl NetworkState {
         }
     }
 
-    /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
+    /// Makes the name service keep the earlier address of a node until this time in milliseconds, if names are stale in
+    /// this run.
     pub(crate) fn keep_old_address_until(&self, node: u64, until: u64) {
         if lock(&self.names).are_stale {
             lock(&self.old_address_until).insert(node, until);

@@ -24,6 +24,7 @@ struct State {
     is_closed: bool,
     /// Whether the thread of the process waits for its disk.
     is_blocked: bool,
+    /// Wakers of the tasks that were polled during the pause.
     wakers: Vec<Waker>,
 }
 

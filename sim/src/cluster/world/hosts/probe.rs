@@ -37,12 +37,14 @@ impl<A: Application> Inspect<A::Machine> for A {
 /// The observer of one process.
 pub(crate) struct Probe<A> {
     host: u64,
+    /// ID of the node on that host.
     node: u64,
     site: Site,
     app: A,
     /// Number of outputs since the node last settled.
     output_count: u64,
-    /// Outputs of the first step. The checkers must first learn of the commands that the node has applied while it started.
+    /// Outputs of the first step, or `None` after it. They are held back, because the checkers must first learn of the
+    /// commands that the node has applied while it started.
     first_step_outputs: Option<Vec<Output>>,
 }
 
@@ -111,8 +113,10 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         checkers.on_execute(&self.app, self.node, &executed);
         checkers.record_database_calls(self.node, node);
         checkers.on_restore(self.node, node);
-        for output in self.first_step_outputs.take().unwrap_or_default() {
-            checkers.on_output(self.node, &output);
+        if let Some(first_step_outputs) = self.first_step_outputs.take() {
+            for output in first_step_outputs {
+                checkers.on_output(self.node, &output);
+            }
         }
         if !executed.is_empty() {
             self.app.check_applied_state(&mut checkers, self.node, node.state_machine().machine());

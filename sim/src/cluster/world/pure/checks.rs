@@ -12,7 +12,7 @@ use crate::reachable;
 /// Time after which the state of a node is checked although it had no output.
 const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 
-/// Checks that an output shows the metadata, or the state of a partition.
+/// Checks whether an output shows the metadata, or the state of a partition.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others concern the whole node")]
 pub(super) fn concerns_partitions(output: &Output) -> bool {
     match output {
@@ -27,7 +27,7 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 }
 
 impl<A: Application> World<A> {
-    /// Draws the present state of a node into the report.
+    /// Adds the present state of a node to the HTML timeline.
     pub(super) fn record_timeline_state(&mut self, node: u64) {
         if let Some(running_node) = self.hosts[index_of(node)].node() {
             self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(running_node)));
@@ -61,7 +61,8 @@ impl<A: Application> World<A> {
 
     /// Passes the present state of a node to the checkers.
     ///
-    /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
+    /// The checks of all partitions are expensive. They run once in each interval and, unless there are many
+    /// partitions, after each step with an output that concerns a partition.
     pub(super) fn check_node(&mut self, node: u64, output_count: u64) {
         let id = self.roster.id(node);
         let has_many_partitions = self.scenario.shape.has_many_partitions();
@@ -88,6 +89,7 @@ impl<A: Application> World<A> {
         }
         self.trace.draw(|picture| {
             for Executed { command, answer, .. } in &executed_commands {
+                // Show the command without the ticket that identifies the call.
                 let command = Ticket::unwrap(command).map_or(&command[..], |(_, command)| command);
                 let Some(text) = self.app.describe_command(command) else { continue };
                 let answer_text = self.app.describe_answer(command, answer);

@@ -1,4 +1,7 @@
-//! Tracks the requests that a process has not answered yet.
+//! Tracks the requests for records that a process has not answered yet, so that the checkers learn what each answer means.
+//!
+//! A request has one or more *questions*, each for one partition. A tag identifies a question within the session of its
+//! client.
 
 use rivven_cluster::id::{LeaderEpoch, PartitionId, RequestId};
 use rivven_cluster::node::{Reply, Request};
@@ -16,7 +19,7 @@ enum Claim {
     Committed(Stamp),
     /// These are the records from an offset on. `request_epoch` is the epoch in which the node led when the request arrived.
     Records { consume: Consume, request_epoch: Option<LeaderEpoch> },
-    /// The partition ends at this offset.
+    /// The partition ends at the high watermark in the answer.
     End { request_epoch: Option<LeaderEpoch> },
     /// The records before an offset are deleted.
     Deleted,
@@ -101,6 +104,7 @@ impl Claim {
                 Some(ClientResponse::Read { partition, from: consume.from, batches })
             }
             (Claim::Records { consume, request_epoch }, Answer::Consumed { high_watermark: end, .. }) => {
+                // An empty answer shows the end only if it must come from the leader.
                 let shows_end = consume.from >= end && !consume.from_anybody;
                 shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }

@@ -37,6 +37,7 @@ impl<A: Application> World<A> {
         let machine = ClientMachine::new(nodes, self.seed.child("client", number));
         let worker =
             Worker::new(number, self.seed.stream("workload", number), self.scenario.shape.session_lifetime());
+        // The clients start a millisecond apart.
         let wakes_at = number * MILLISECOND;
         let attempts = Attempts::new(local_node.map(|local_node| Names::default().own(local_node).name()));
         self.clients.push(Client {
@@ -66,6 +67,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Returns the present time on the clock of the clients, which is the world's time.
     pub(super) fn instant(&self) -> Instant {
         Instant::from_nanos(self.now)
     }
@@ -87,7 +89,8 @@ impl<A: Application> World<A> {
     /// Handles the outcome of an attempt.
     pub(super) fn on_client_outcome(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
         let now = self.instant();
-        let Attempt { client, request_number: id, number, .. } = attempt;
+        let Attempt { client, request_number: id, number: attempt_number, .. } = attempt;
+        // The clients of programs are not in `clients`, and never pause.
         if let Some(receiver) = self.clients.get(index_of(client))
             && receiver.paused_until > self.now
         {
@@ -99,13 +102,13 @@ impl<A: Application> World<A> {
         if client >= FIRST_PROGRAM_CLIENT {
             return self.on_program_outcome(attempt, outcome);
         }
-        if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
+        if attempt_number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.coverage, Retried);
         }
-        self.clients[index_of(client)].attempts.on_response(now, (id, number), &outcome);
+        self.clients[index_of(client)].attempts.on_response(now, (id, attempt_number), &outcome);
         self.clients[index_of(client)]
             .machine
-            .handle(now, ClientInput::Answered { id, attempt: number, outcome });
+            .handle(now, ClientInput::Answered { id, attempt: attempt_number, outcome });
         self.drive_client(index_of(client));
     }
 
@@ -126,7 +129,7 @@ impl<A: Application> World<A> {
                     self.checkers.record_verdict(verdict);
                     let attempt = Attempt::new(client.number, id, attempt_number, node);
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));
-                    // A client that still runs is not in a process that stays paused.
+                    // If its own node stays paused, the client counts as remote. Otherwise it would be paused, too.
                     let is_local = client.local_node == Some(node) && !self.stays_paused(node);
                     self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE_TIMEOUT);
                 }
@@ -146,6 +149,7 @@ impl<A: Application> World<A> {
         }
         let client = &mut self.clients[client_index];
         let deadline = client.machine.deadline().map_or(NEVER, Instant::as_nanos);
+        // The next timer is at least a nanosecond away, so that time advances.
         let wakes_at = wakes_at.min(deadline).max(self.now + 1);
         if wakes_at < client.wakes_at {
             client.wakes_at = wakes_at;

@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
         database.may_be_foreign |= substitute == Substitute::Foreign;
         self.checkers.on_database_replaced(self.roster.id(node));
         self.effects.count(window.id, FaultKind::WrongDatabase);
-        self.schedule_start(node, 10, 300);
+        self.start_soon(node);
     }
 
     /// Checks on a copy of its database that a node which has had a state could continue alone, wherever it has stopped.
@@ -84,7 +84,8 @@ impl<A: Application> World<A> {
             if health.problems.iter().any(|problem| matches!(problem, Problem::QuorumAwaitsState { .. })) {
                 leader_index = Some(host_index);
             }
-            // Retries are progress only after space was added. The problem stays reported for a part of that retry.
+            // A node without space fetches again and again, which is no progress. Once space was added, its fetch
+            // counts, even though it still reports the problem for a while.
             let is_out_of_space =
                 health.problems.iter().any(|problem| matches!(problem, Problem::NoRoomForState { .. }));
             if is_out_of_space && host.disk.database.enlarged_capacity.is_none() {
@@ -128,7 +129,8 @@ impl<A: Application> World<A> {
         let reserve_file = device.attach().files().open("state.reserve");
         let reserve_bytes = reserve_file.and_then(|file| file.length()).unwrap_or(0);
         let growth_bytes = new_row_bytes.saturating_sub(old_row_bytes);
-        Some(new_row_bytes + growth_bytes + overhead + reserve_bytes + RESERVE_BYTES / 4)
+        let margin_bytes = RESERVE_BYTES / 4;
+        Some(new_row_bytes + growth_bytes + overhead + reserve_bytes + margin_bytes)
     }
 
     /// Returns the size of the rows in a host's database, unless they are incomplete or the disk cannot be read.
@@ -148,7 +150,8 @@ impl<A: Application> World<A> {
         let first_release = 1;
         let Ok(mut machine) = disk.open(&self.app, first_release) else { return DatabaseImage::default() };
         let rng = self.choices.stream(Draw::Fault, fault_key(window.id));
-        // With the larger stride, the database is ahead of the log of this cluster.
+        // The stride is the distance between the log indexes of two commands. With the larger one, the database is
+        // ahead of the log of this cluster.
         let stride = *pick(rng, &[1, 1000]);
         for operation in 2..FOREIGN_CALLS {
             if let Call::Command(command) = self.app.call(&mut memory, Ticket { client: 1, operation }, rng) {
@@ -160,7 +163,8 @@ impl<A: Application> World<A> {
         disk.image()
     }
 
-    /// Checks that a fault explains an error of a node's database. An operator deletes one of another cluster.
+    /// Checks that a fault explains an error of a node's database. If the database is of another cluster, an
+    /// operator deletes it.
     pub(super) fn on_database_failure(&mut self, node: u64, error: &str) {
         let database = &self.host(node).disk.database;
         if database.may_be_foreign && error.contains("another cluster") {

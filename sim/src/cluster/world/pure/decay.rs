@@ -8,6 +8,7 @@ use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::primitives::to_usize;
 
 use super::event::Event;
+use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::{World, index_of};
 use crate::cluster::app::Application;
 use crate::cluster::storage::block_device::Cut;
@@ -36,12 +37,12 @@ impl DamageChoice {
         self.0.is_multiple_of(8)
     }
 
-    /// True in half of the steps.
+    /// True in half of the steps. It uses bit 3, which [`hits_header`](Self::hits_header) does not look at.
     fn loses_checkpoint(self) -> bool {
         self.0 & 8 == 0
     }
 
-    /// Chooses one of `batch_count` batches, if there are any.
+    /// Chooses one of `batch_count` batches by the upper 32 bits, if there are any batches.
     fn batch_index(self, batch_count: usize) -> Option<usize> {
         to_usize(self.0 >> 32).checked_rem(batch_count)
     }
@@ -73,12 +74,12 @@ impl<A: Application> World<A> {
         self.effects.count(fault_id, FaultKind::Decay);
         self.checkers.on_records_decayed(self.roster.id(node));
         if restarts {
-            // A checkpoint is only a cache. Without it, the start reads the damaged segment.
             self.end_process(node, Cut::Killed);
             if damage.loses_checkpoint() {
+                // A checkpoint is only a cache. Without it, the start reads the damaged segment.
                 self.host(node).disk.lose_checkpoint();
             }
-            self.schedule_start(node, 50, 300);
+            self.schedule_start(node, RESTART_DELAY_MILLIS);
         }
     }
 
@@ -96,7 +97,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Damages the snapshot of a running node, whatever has become of those of the others.
+    /// Damages the snapshot of a running node, even if the snapshots of all other nodes are damaged, too.
     fn damage_snapshot(&mut self, node: u64, fault_id: u64) {
         let random_offset = to_usize(self.choices.stream(Draw::Fault, fault_id).below(1 << 30));
         if self.host(node).process.is_some() && self.host(node).disk.damage_snapshot(random_offset) {
@@ -105,7 +106,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Damages a batch, or the header of its write, unless too few intact copies would be left. Returns whether it has.
+    /// Damages a batch, or the header of its write, unless too few intact copies would be left. Returns whether it has
+    /// done any damage.
     fn damage_batch(&mut self, node: u64, damage: DamageChoice) -> bool {
         let candidates = self.host(node).disk.inventory().map(Inventory::intact_batches).unwrap_or_default();
         let Some(batch_index) = damage.batch_index(candidates.len()) else { return false };
@@ -131,7 +133,8 @@ impl<A: Application> World<A> {
         may_decay
     }
 
-    /// Returns the number of hosts on which a batch stays intact: two if another fault may take one of them away.
+    /// Returns the number of other hosts on which a batch must stay intact: one, or two if another fault may take one
+    /// of them away.
     fn copies_to_keep(&self) -> usize {
         let takes_a_copy = |kind: FaultKind| {
             kind != FaultKind::Decay && (kind.damages() || kind.is_request() || kind.is_operation())

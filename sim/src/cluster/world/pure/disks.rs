@@ -28,8 +28,14 @@ use crate::reachable;
 /// Longest time that a snapshot takes, in microseconds.
 const SLOW_SNAPSHOT_MICROS_MAX: u64 = 1_500_000;
 
+/// Time for which a node waits for the result of a write before it blames its driver.
+const WRITE_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
+const MICROS_PER_MILLI: u64 = 1000;
+
 impl<A: Application> World<A> {
-    /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any.
+    /// Passes a task to the store of a node. Tasks run in their order, but their results arrive in any order.
+    ///
+    /// `output` says what the task does: it is a write, a save or a read.
     pub(super) fn start_task(&mut self, node: u64, task: StoreTask, output: Option<Output>) {
         let process_number = self.host(node).last_process_number;
         match output {
@@ -74,13 +80,14 @@ impl<A: Application> World<A> {
         self.queue.push(self.now, Event::Input { node, process_number, input: result.into() });
     }
 
-    /// Runs a job, unless it has the state machine, and delivers its result later.
+    /// Runs a job now and delivers its result later. A job that needs the state machine also runs later.
     pub(super) fn start_job(&mut self, node: u64, job: NodeJob, output: Option<Output>) {
         if let Some(Output::SaveSnapshot(snapshot)) = output {
             self.begin_snapshot_save(node, &snapshot, |_| job.run());
         } else if job.uses_state_machine() {
             self.schedule_execution(node, job);
         } else if job.observe().is_none_or(BackgroundJob::uses_copy) {
+            // Building a snapshot and other work on a frozen copy of the state take as long as an operation of the disk.
             self.deliver_after_disk_delay(node, job.run());
         } else {
             self.deliver_job_result_later(node, job.run());
@@ -107,27 +114,27 @@ impl<A: Application> World<A> {
         let (micros_min, micros_max) = shape.write_micros;
         let mut micros = stream.between(micros_min, micros_max);
         if stream.chance(1, shape.slow_write_in) {
-            micros += stream.below(shape.slow_write * 1000);
+            micros += stream.below(shape.slow_write * MICROS_PER_MILLI);
         }
         let is_deferred = stream.chance(1, 4);
         let host_index = super::index_of(node);
         if let Some(SlowSync { extra_millis_max, fault_index }) = self.hosts[host_index].slow_sync {
             let window = &self.scenario.faults[fault_index];
-            micros += self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * 1000);
+            micros +=
+                self.choices.choose(Draw::Fault, fault_key(window.id), extra_millis_max * MICROS_PER_MILLI);
             self.effects.count(window.id, FaultKind::SlowSync);
         }
         let completes_at = self.delay_write(node, self.now + micros * MICROSECOND);
         let host = &mut self.hosts[host_index];
         let id = batch.id;
         let process_number = host.last_process_number;
-        // A power loss that waits for this write is to hit in the middle of it.
+        // A write that a pending power loss is to interrupt must run at once.
         let is_deferred = is_deferred && host.pending_crash_fault.is_none();
         let faults_before = host.disk.disk_faults();
         host.faults_at_write = faults_before;
         host.write_started_at = host.clock.local(self.now);
-        if (batch.snapshot.is_some() || batch.compact.is_some())
-            && let Some(segment) = host.disk.current_segment()
-        {
+        let compacts_log = batch.snapshot.is_some() || batch.compact.is_some();
+        if compacts_log && let Some(segment) = host.disk.current_segment() {
             // This write may begin one more segment.
             let segments_used = (segment + 1).saturating_sub(host.last_compaction_segment);
             host.last_compaction_segment = segment;
@@ -151,10 +158,10 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns whether the write in progress has had no result for the 30 s that a node allows, by its clock.
+    /// Returns whether the write in progress has had no result for [`WRITE_RESULT_TIMEOUT`], by the clock of the node.
     pub(super) fn has_overdue_write(&self, node: u64) -> bool {
         let host = &self.hosts[super::index_of(node)];
-        host.disk.is_busy() && host.write_started_at + Duration::from_secs(30) <= host.clock.local(self.now)
+        host.disk.is_busy() && host.write_started_at + WRITE_RESULT_TIMEOUT <= host.clock.local(self.now)
     }
 
     /// Saves a snapshot. This takes as long as a write and runs in parallel with writes.
@@ -216,9 +223,11 @@ impl<A: Application> World<A> {
         micros * MICROSECOND
     }
 
-    /// Delivers the result of a background job after a random delay. Some delays are so long that the cluster has
-    /// changed before the result arrives. That is a fault, which a healthy node in liveness mode does not have. It does not
-    /// begin after the deadline of the run, which would not wait for its end.
+    /// Delivers the result of a background job after a random delay.
+    ///
+    /// Some delays are so long that the cluster has changed before the result arrives. Such a delay counts as a fault,
+    /// so it does not happen in liveness mode. Nor does it begin after the deadline of the run, which would not wait
+    /// for the result.
     pub(super) fn deliver_job_result_later(&mut self, node: u64, result: impl Into<Arrival>) {
         let shape = &self.scenario.shape;
         let now_millis = self.now / MILLISECOND;
@@ -235,10 +244,12 @@ impl<A: Application> World<A> {
         if input.observed() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
-        if matches!(
+        // The observed form of the result of most jobs is a `QueryStale` request. A job may have written to the database.
+        let is_job_result = matches!(
             input.observed(),
             Some(Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. })
-        ) {
+        );
+        if is_job_result {
             self.host(node).disk.database.settle();
         }
         self.deliver(node, input);
@@ -259,6 +270,7 @@ impl<A: Application> World<A> {
         if let Some(process) = &mut host.process {
             process.is_writing = false;
         }
+        // A node of an earlier release has submitted no task, and its writes always succeed.
         let result = host.disk.complete().map_or(Arrival::Input(Input::Written(id)), Arrival::Result);
         self.detect_misdirection(node, faults_before);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
@@ -267,7 +279,9 @@ impl<A: Application> World<A> {
         self.deliver(node, result);
     }
 
-    /// Passes the size of each segment log to the checkers. No run writes enough to reach the default of `snapshot_bytes`.
+    /// Passes the size of each segment log to the checkers.
+    ///
+    /// Does nothing if `snapshot_bytes` is 0, which selects the default. No run writes enough to reach that.
     pub(super) fn check_log_sizes(&mut self) {
         let shape = &self.scenario.shape;
         let snapshot_bytes = self.scenario.shape.snapshot_bytes;

@@ -57,11 +57,11 @@ pub(super) enum Event {
     CopyDisk { fault_index: usize },
     /// A fault cuts the power of a node, unless that has happened already.
     PowerCut { fault_index: usize },
-    /// The power of a node fails soon after it has restarted from a failure.
+    /// The power of a node fails soon after a restart or at a targeted step, and comes back at once.
     Outage { node: u64, process_number: u64 },
     /// A faulty member sends a forged message.
     Forge { fault_index: usize },
-    /// An operator carries out a step of an operation on the whole cluster.
+    /// A fault with several steps takes the next one: an operation on the whole cluster, or the decay of records.
     OperationStep { fault_index: usize },
     /// The programs take a turn.
     RunPrograms,
@@ -69,7 +69,7 @@ pub(super) enum Event {
     ChangeVersion { node: u64 },
     /// A node has finished the work of its last step.
     WorkDone { node: u64, process_number: u64 },
-    /// The executor of a node has carried out its task, for at most `count` entries or queries.
+    /// The executor of a node carries out its task, for at most `steps_max` entries or queries.
     Executed { node: u64, process_number: u64, steps_max: u64 },
     /// The leader receives the next commands of the backlog.
     ProposeBacklog,
@@ -172,7 +172,8 @@ impl Attempt {
         self.client.min(FIRST_PROGRAM_CLIENT)
     }
 
-    /// Returns a number that identifies the attempt among those of its client.
+    /// Returns the ID of the attempt in the timeline: the number of the request, with that of the attempt in the low 16
+    /// bits.
     pub(super) fn timeline_id(self) -> u64 {
         self.request_number << 16 | self.number
     }

@@ -3,6 +3,7 @@
 use super::armed_fault::ArmedFault;
 use super::event::Event;
 use super::host::SlowSync;
+use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::{World, fault_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
@@ -16,6 +17,9 @@ use crate::kit::trace::Record;
 
 /// Longest time that a power loss waits for the next write, in nanoseconds.
 const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
+
+/// Largest number of blocks by which a misdirected write misses its place.
+const MISDIRECTION_BLOCKS_MAX: u64 = 64;
 
 impl<A: Application> World<A> {
     pub(super) fn schedule_faults(&mut self) {
@@ -33,7 +37,7 @@ impl<A: Application> World<A> {
     pub(super) fn toggle_fault(&mut self, fault_index: usize, begins: bool) {
         let window = self.scenario.faults[fault_index].clone();
         if !begins && self.now != window.ends * MILLISECOND {
-            // The fault has ended early.
+            // This is the planned end of a fault that has already been ended early.
             return;
         }
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
@@ -77,7 +81,7 @@ impl<A: Application> World<A> {
                 }
                 let host = self.host(*node);
                 host.is_paused = true;
-                host.deferred_events.get_or_insert_default();
+                host.start_deferring_events();
             }
             Fault::WallClock { node, ahead } => self.set_wall_clock(*node, *ahead, window.id),
             Fault::ClockJump { node, ahead } => {
@@ -102,7 +106,8 @@ impl<A: Application> World<A> {
                 self.host(*node).disk.change_faults(|faults| window.fault.switch(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
-                let shift_blocks = self.choices.choose(Draw::Fault, fault_key(window.id), 64) + 1;
+                let shift_blocks =
+                    self.choices.choose(Draw::Fault, fault_key(window.id), MISDIRECTION_BLOCKS_MAX) + 1;
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
             Fault::Ailment { node, what: failure } => self.begin_gray_failure(fault_index, *node, *failure),
@@ -169,7 +174,10 @@ impl<A: Application> World<A> {
                 self.host(*node).is_paused = false;
                 self.resume(*node);
             }
-            Fault::WallClock { node, .. } => self.set_wall_clock(*node, 0, window.id),
+            Fault::WallClock { node, .. } => {
+                let error_seconds = 0;
+                self.set_wall_clock(*node, error_seconds, window.id);
+            }
             Fault::ClockDrift { node, .. } => {
                 self.host(*node).clock.drift(now, 0);
                 self.host(*node).clock_drift_fault = None;
@@ -185,7 +193,7 @@ impl<A: Application> World<A> {
                 if self.effects.had(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.end_process(*node, Cut::Killed);
-                    self.schedule_start(*node, 50, 300);
+                    self.schedule_start(*node, RESTART_DELAY_MILLIS);
                 }
             }
             Fault::Strike { .. } => self.armed_faults.retain(|armed| armed.fault_index != fault_index),
@@ -228,7 +236,7 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
     }
 
-    /// Cuts the power of a node, unless that has happened already or the fault is over.
+    /// Carries out a pending crash, unless that has happened already or the fault is over. A restart only kills the process.
     pub(super) fn on_power_cut(&mut self, fault_index: usize) {
         let window = self.scenario.faults[fault_index].clone();
         let Some(node) = window.fault.target() else { return };
@@ -252,7 +260,8 @@ impl<A: Application> World<A> {
         let are_faults_over = self.now >= self.scenario.shape.faults_until * MILLISECOND;
         let stream = self.choices.stream(Draw::Disk, node);
         if may_have_unsynced_data && !are_faults_over && stream.chance(1, 2) {
-            // Between 256 µs and 131 ms, with each order of magnitude equally likely.
+            // The bound of the delay is a power of two from 256 µs to 131 ms, so that short delays are as common as
+            // long ones.
             let micros_max = 1 << stream.between(8, 18);
             let at = self.now + stream.below(micros_max) * MICROSECOND;
             let process_number = self.host(node).last_process_number;
@@ -263,7 +272,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_outage(&mut self, node: u64, process_number: u64) {
         if self.host(node).runs(process_number) {
             self.end_process(node, Cut::Lost);
-            self.schedule_start(node, 50, 300);
+            self.schedule_start(node, RESTART_DELAY_MILLIS);
         }
     }
 

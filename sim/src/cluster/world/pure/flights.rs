@@ -17,7 +17,7 @@ impl<A: Application> World<A> {
         for tape in self.take_tapes(|| flights.ring()) {
             flights.check(tape, &mut self.checkers, &mut self.coverage);
         }
-        let delay = self.random_delay(DELAY_KEY, 100, 1000);
+        let delay = self.random_delay(DELAY_KEY, 100..1000);
         self.queue.push(self.now + delay, Event::ReplayFlights);
     }
 }

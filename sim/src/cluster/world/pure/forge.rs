@@ -21,6 +21,10 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::runtime::choice::Draw;
 use crate::reachable;
 
+/// Number of the kinds of forged messages in [`random_forgery`].
+const FORGERY_KIND_COUNT: u64 = 18;
+/// Commit index of a forged heartbeat in which that index is not the lie.
+const NO_COMMIT: u64 = 0;
 /// Node ID that no member has.
 const UNKNOWN_NODE: u64 = 99;
 
@@ -85,7 +89,7 @@ impl<A: Application> World<A> {
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
             self.checkers.exempt(Exemption::ForgeryDropped);
-        } else if victim != forger && self.host(victim).deferred_events.is_none() {
+        } else if victim != forger && !self.host(victim).is_deferring_events() {
             let drops_before = self.drop_counts(victim);
             let message_filter = self.message_filter(victim);
             let raft_before = self.raft_state(victim);
@@ -108,6 +112,7 @@ impl<A: Application> World<A> {
                 }
             }
         }
+        // Put the copy of the stream back, so that the next forgery continues it.
         *self.choices.stream(Draw::Fault, fault_key(window.id)) = rng;
         self.queue.push(self.now + delay_millis * MILLISECOND, Event::Forge { fault_index });
     }
@@ -119,6 +124,7 @@ impl<A: Application> World<A> {
         let is_ahead_of_log = running_node
             .indexes()
             .is_some_and(|indexes| running_node.machine_status().applied > indexes.commit);
+        // `pending_task` says whether the task that has the state machine applies entries, if there is one.
         let has_task_without_entries = running_node.pending_task() == Some(false);
         if running_node.status().halted.is_some() {
             MessageFilter::Halted
@@ -173,21 +179,23 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
     let message_in = |term: Term, body: Body| Message { to, term, body };
     let vote_granted = Verdict { granted: true, commit: Position::default() };
     let is_leader = victim.soft_state.role == Role::Leader;
-    let message = match rng.below(18) {
+    // A kind whose guard does not hold falls through to the last arm.
+    let message = match rng.below(FORGERY_KIND_COUNT) {
         // A message for another node.
         0 => Message { to: victim.third_node, term, body: Body::VoteResponse(vote_granted) },
         // A vote from a node that is not a member.
         1 => return (node_id(UNKNOWN_NODE), message_in(next_term, Body::VoteResponse(vote_granted))),
         // A message from the victim itself.
-        2 => return (to, message_in(next_term, heartbeat(0))),
+        2 => return (to, message_in(next_term, heartbeat(NO_COMMIT))),
         // Term 0, which has no leader.
         3 => message_in(Term::new(0), append(Position::default(), vec![])),
         // A term that is about to overflow.
-        4 => message_in(Term::new(u64::MAX - rng.below(3)), heartbeat(0)),
+        4 => message_in(Term::new(u64::MAX - rng.below(3)), heartbeat(NO_COMMIT)),
         // Entries with a gap.
         5 => {
             message_in(next_term, append(Position::default(), vec![entry(1, next_term), entry(3, next_term)]))
         }
+        // Entries whose terms decrease.
         6 => message_in(
             next_term,
             append(
@@ -205,6 +213,7 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
             let index_beyond_log = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(9));
             message_in(next_term, append(position(index_beyond_log, Term::new(0)), vec![]))
         }
+        // An entry in the place of a committed one.
         9 => message_in(next_term, append_over_committed_entry(victim, next_term)),
         // A commit index beyond the end of the log.
         10 => message_in(next_term, heartbeat(victim.indexes.last.value() + 1 + rng.below(5))),
@@ -213,14 +222,14 @@ fn random_forgery(forger: NodeId, victim: &Victim, rng: &mut Stream) -> (NodeId,
             let index = LogIndex::new(victim.indexes.last.value() + 1 + rng.below(5));
             message_in(term, Body::AppendAccepted { index, commit: index })
         }
-        // A rejection of such entries.
+        // A rejection of entries that the leader does not have.
         12 if is_leader => {
-            let hint = position(LogIndex::new(victim.indexes.last.value() + 9), term);
             let index = LogIndex::new(victim.indexes.last.value() + 9);
+            let hint = position(index, term);
             message_in(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
         }
         // A second leader in the same term.
-        13 if is_leader => message_in(term, heartbeat(0)),
+        13 if is_leader => message_in(term, heartbeat(NO_COMMIT)),
         // A leadership transfer from a node that does not lead.
         14 if victim.soft_state.leader != Some(forger) => message_in(term, Body::TimeoutNow),
         // A vote that the victim cannot have requested, because its log is not durable yet.
@@ -269,6 +278,7 @@ fn entries_with_falling_terms(last: LogIndex, term: Term) -> Vec<Entry> {
 fn append_over_committed_entry(victim: &Victim, term: Term) -> Body {
     let commit = victim.indexes.commit.value();
     if commit <= BIRTH.index.value() {
+        // No entry is committed yet. Send a previous entry of term 0 instead, at an arbitrary index.
         return append(position(LogIndex::new(9), Term::new(0)), vec![]);
     }
     append(position(LogIndex::new(commit - 1), BIRTH.term), vec![entry(commit, term)])

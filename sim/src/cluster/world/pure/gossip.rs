@@ -33,7 +33,9 @@ impl<A: Application> World<A> {
     pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
-        let needs_wall_clock = shape.gossip_period > 0 || shape.beat_interval > 0;
+        let has_gossip = shape.gossip_period > 0;
+        let has_partitions = shape.beat_interval > 0;
+        let needs_wall_clock = has_gossip || has_partitions;
         if !needs_wall_clock || !self.host(node).runs(process_number) {
             return;
         }
@@ -97,6 +99,7 @@ impl<A: Application> World<A> {
 
     fn send_gossip_request(&mut self, node: u64, call: CallId, target: Target, question: Question) {
         let process_number = self.host(node).last_process_number;
+        // The timeout always arrives, even if the request has been answered by then.
         self.schedule_gossip_input(
             REQUEST_TIMEOUT / MICROSECOND,
             node,
@@ -114,7 +117,7 @@ impl<A: Application> World<A> {
 
     fn resolve(&mut self, node: u64, name: PeerName) {
         let process_number = self.host(node).last_process_number;
-        // Every other host resolves its own name as Debian does.
+        // Every other host resolves its own name to the loopback address, as Debian does.
         let resolves_to_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
         let addresses = if name.as_str().parse() == Ok(WILDCARD) {
             reachable!(self.coverage, OwnAddressFound);

@@ -4,6 +4,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Lane, Message, Node};
 use rivven_cluster::raft::{self, Body};
 
+use super::lifecycle::RESTART_DELAY_MILLIS;
 use super::network::link_down;
 use super::{World, index_of};
 use crate::cluster::app::{Application, Recorded};
@@ -37,6 +38,7 @@ impl<A: Application> World<A> {
             return completes_at + self.scenario.shape.election_max * MILLISECOND;
         }
         match self.active_gray_failure(Ailment::HungDisk) {
+            // The write hangs until a millisecond after the fault.
             Some((window, node)) if node == host => completes_at.max((window.ends + 1) * MILLISECOND),
             _ => completes_at,
         }
@@ -59,7 +61,10 @@ impl<A: Application> World<A> {
         if self.has_gray_failure(host, Ailment::Nat) { None } else { Some(host) }
     }
 
-    /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
+    /// Returns the host that receives a message, or `None` if a gray failure drops it.
+    ///
+    /// The sender has dialed the name of `host`, and node `id` has answered. With a stale name, that node is on another
+    /// host.
     pub(super) fn receiving_host(&self, host: u64, id: u64, message: &Message) -> Option<u64> {
         let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
         // On this lane, a leader receives only the requests and acknowledgements of its followers.
@@ -108,7 +113,7 @@ impl<A: Application> World<A> {
 
     fn restart_host(&mut self, host: u64) {
         self.end_process(host, Cut::Killed);
-        self.schedule_start(host, 50, 300);
+        self.schedule_start(host, RESTART_DELAY_MILLIS);
     }
 
     fn break_links_to(&mut self, host: u64) {
@@ -135,11 +140,13 @@ impl<A: Application> World<A> {
         self.gray_failure_index = None;
     }
 
-    /// Checks for an operator's handover on slow disks. It takes three writes, each as long as an election timeout.
+    /// Checks whether a leadership transfer may still be in progress on slow disks. It takes three writes, each as long
+    /// as an election timeout. A fourth timeout is the margin.
     fn is_handing_over(&self) -> bool {
         self.now < self.last_transfer_request_at + 4 * self.scenario.shape.election_max * MILLISECOND
     }
 
+    /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
     fn check_diagnosis(&self, host: u64, failure: Ailment) -> Result<(), String> {
         let id = NodeId::new(self.roster.id(host));
         let problems: Vec<_> = self
@@ -192,7 +199,8 @@ impl<A: Application> World<A> {
         ))
     }
 
-    /// Checks whether a follower lacks an entry that the present leader has written, and that leader has led for long.
+    /// Checks whether a follower lacks an entry that the present leader has written, and the last election was
+    /// at least [`DIAGNOSIS_TIMEOUTS`] ago.
     fn has_lagged<S: rivven_cluster::StateMachine>(
         &self,
         follower: Option<&Node<S>>,

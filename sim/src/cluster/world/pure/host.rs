@@ -18,12 +18,14 @@ use crate::kit::runtime::clock::Skew;
 
 /// The hardware of a node. It outlives the processes of the node.
 pub(super) struct Host<M> {
+    /// `None` while the node is down.
     pub(super) process: Option<Process<M>>,
     /// Number of the last process that has started. They are numbered from 1.
     pub(super) last_process_number: u64,
     /// Feature level that the last process supports.
     pub(super) feature_level: u16,
     pub(super) disk: NodeDisk,
+    /// The monotonic clock, which converts between the world's time and the time of the node.
     pub(super) clock: Skew,
     /// Error of the wall clock in seconds; positive if the clock is ahead.
     pub(super) wall_clock_error_seconds: i64,
@@ -31,7 +33,7 @@ pub(super) struct Host<M> {
     pub(super) is_kept_off: bool,
     /// Whether a fault has installed the program of another application.
     pub(super) is_impostor: bool,
-    /// Whether its node has reported that a later generation has stopped it.
+    /// Whether its node has halted because a later generation of the cluster has replaced its own.
     pub(super) is_superseded: bool,
     /// Whether its snapshot was damaged after the workload had ended.
     pub(super) has_decayed_after_workload: bool,
@@ -45,9 +47,9 @@ pub(super) struct Host<M> {
     pub(super) busy_until: u64,
     /// Time of the last check of all its partitions, in the world's time.
     pub(super) partitions_checked_at: u64,
-    /// Whether an output since then concerns its partitions.
+    /// Whether an output since `partitions_checked_at` concerns its partitions.
     pub(super) has_partition_output: bool,
-    /// Time of the last check of the node.
+    /// Time of the last check of the node, in the world's time.
     pub(super) checked_at: u64,
     /// Index in the plan of the fault that cuts the power at the next write.
     pub(super) pending_crash_fault: Option<usize>,
@@ -67,7 +69,7 @@ pub(super) struct Host<M> {
     pub(super) last_compaction_segment: u64,
     /// Highest number of segments that the log has used between two compactions.
     pub(super) segments_per_snapshot_max: u64,
-    /// An old copy of the database.
+    /// A copy of the database from the beginning of a fault, which may put it back.
     pub(super) old_database_image: DatabaseImage,
     /// Time on its clock at which the last write began.
     pub(super) write_started_at: Instant,
@@ -76,6 +78,7 @@ pub(super) struct Host<M> {
 /// A fault that slows down the syncs of a disk.
 #[derive(Clone, Copy)]
 pub(super) struct SlowSync {
+    /// Bound of the random time that the fault adds to each write.
     pub(super) extra_millis_max: u64,
     pub(super) fault_index: usize,
 }
@@ -125,6 +128,16 @@ impl<M: StateMachine> Host<M> {
     pub(super) fn dialed_addresses(&self, peer: u64) -> Vec<Address> {
         let Some(process) = &self.process else { return Vec::new() };
         process.dialed_addresses.iter().filter(|address| address.node == peer).copied().collect()
+    }
+
+    /// Defers all further events of the process, and keeps those that are deferred already.
+    pub(super) fn start_deferring_events(&mut self) {
+        self.deferred_events.get_or_insert_default();
+    }
+
+    /// Checks whether the process is paused or busy, so that its events wait.
+    pub(super) fn is_deferring_events(&self) -> bool {
+        self.deferred_events.is_some()
     }
 
     /// Returns the number of the process that runs, if one does.

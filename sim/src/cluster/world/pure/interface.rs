@@ -12,13 +12,24 @@ use rivven_cluster::time::Instant;
 /// Something that the world does for a node.
 pub(super) enum DriverAction {
     Output(Output),
-    /// A task of the store, with the form in which it was observed, if it has one.
+    /// A task of the store, with the output that stands for it in the checkers and the trace, if there is one.
     Task(StoreTask, Option<Output>),
-    /// A background job, likewise.
+    /// A background job, with the output that stands for it, if there is one.
     Job(NodeJob, Option<Output>),
     ReadWallClock,
     /// The node has no further output for now.
     Settled,
+}
+
+impl DriverAction {
+    /// Checks whether the checkers see this action as an output of the node.
+    pub(super) fn has_output(&self) -> bool {
+        match self {
+            DriverAction::Output(_) => true,
+            DriverAction::Task(_, output) | DriverAction::Job(_, output) => output.is_some(),
+            DriverAction::ReadWallClock | DriverAction::Settled => false,
+        }
+    }
 }
 
 /// Something that reaches a node.
@@ -123,7 +134,7 @@ impl<S: StateMachine> DrivenNode<S> {
                     self.stop_result = Some(result);
                     continue;
                 }
-                // This includes the policy, because the network of this world has no certificates.
+                // The ignored outputs include the access policy, because the network of this world has no certificates.
                 _ => continue,
             }));
         }

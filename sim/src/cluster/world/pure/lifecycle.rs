@@ -1,5 +1,7 @@
 //! Starts and ends the processes of the pure world.
 
+use core::ops::Range;
+
 use rivven_cluster::id::RequestId;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Caller, Durable, Halt, Input, Request, StartError, StartOptions};
@@ -28,6 +30,24 @@ use crate::reachable;
 
 /// ID of the request that sets the priority of a node. No client waits for its reply.
 const PRIORITY_REQUEST: RequestId = RequestId::new(1 << 58);
+
+// Ranges of the delay before a process starts again, in milliseconds.
+/// After the simulator has ended it.
+pub(super) const RESTART_DELAY_MILLIS: Range<u64> = 50..300;
+/// After it has failed to open its disk or its database.
+const OPEN_RETRY_DELAY_MILLIS: Range<u64> = 300..700;
+/// After its node has halted.
+const HALT_RESTART_DELAY_MILLIS: Range<u64> = 100..1000;
+
+// Ranges of the time until a peer notices that a process has ended, in milliseconds.
+const CLOSE_DETECTION_MILLIS: Range<u64> = 5..20;
+const CRASH_DETECTION_MILLIS: Range<u64> = 5..2000;
+
+/// Checks whether a node has a snapshot that names the rules of its application.
+fn has_snapshot_with_rules(durable: &Durable) -> bool {
+    let Some(snapshot) = &durable.snapshot else { return false };
+    ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_some())
+}
 
 impl<A: Application> World<A> {
     /// Returns the IDs of the nodes whose processes run.
@@ -75,11 +95,7 @@ impl<A: Application> World<A> {
         let may_be_foreign = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
-        let has_rules =
-            |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
-        let is_impostor = host.is_impostor;
-        let may_predate_rules =
-            is_impostor && !durable.snapshot.as_ref().is_some_and(|snapshot| has_rules(&snapshot.state));
+        let may_predate_rules = host.is_impostor && !has_snapshot_with_rules(&durable);
         let local_now = host.clock.local(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         let has_minimal_driver = has_custom_driver && seed.stream("driver", 0).chance(1, 3);
@@ -100,6 +116,7 @@ impl<A: Application> World<A> {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
                 if let Some(running_node) = process.node() {
+                    // Clear the flag, so that the checkers do not take the restore of the start for a later one.
                     running_node.state_machine().take_restored();
                 }
                 self.host(node).process = Some(process);
@@ -110,9 +127,10 @@ impl<A: Application> World<A> {
                 }
                 self.update_machines();
                 self.check_not_superseded(node);
-                self.on_started(node, Vec::new());
+                let peers_to_dial = Vec::new();
+                self.on_started(node, peers_to_dial);
             }
-            // A snapshot from before the first rules shows only that the program cannot decode it.
+            // Without rules in the snapshot, the wrong program cannot report other rules. It only fails to decode the state.
             Err(StartError::Snapshot(_)) if may_predate_rules => self.keep_impostor_off(node),
             Err(error) => self.on_start_error(node, error),
         }
@@ -142,7 +160,7 @@ impl<A: Application> World<A> {
             self.checkers.on_database_replaced(self.roster.id(node));
         }
         self.end_process(node, Cut::Killed);
-        self.schedule_start(node, 300, 700);
+        self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
     }
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
@@ -173,13 +191,15 @@ impl<A: Application> World<A> {
         } else {
             self.checkers.on_start(id, &durable);
         }
+        // The checkers stop here if they find that the disk has been rolled back.
         if self.checkers.has_stopped_checking() && !had_stopped_checking {
             reachable!(self.coverage, RolledBack);
         }
         Some(durable)
     }
 
-    /// Connects a process that has started, and carries out its first outputs. Only an earlier release needs its `peers`.
+    /// Connects a process that has started, and carries out its first outputs. The world dials `peers` for it, which
+    /// only a node of an earlier release needs.
     pub(super) fn on_started(&mut self, node: u64, peers: Vec<Address>) {
         let now = self.now;
         let process_number = self.host(node).last_process_number;
@@ -226,7 +246,7 @@ impl<A: Application> World<A> {
             if disk_faults.is_unreadable {
                 self.count_effect(node, FaultKind::ReadErrors);
             }
-            return self.schedule_start(node, 300, 700);
+            return self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
         }
         if self.scenario.shape.store == Store::Segments {
             // A log that cannot be read is quarantined, whatever is wrong with it.
@@ -256,8 +276,8 @@ impl<A: Application> World<A> {
     }
 
     /// Schedules the start of a node after a random delay from a range of milliseconds.
-    pub(super) fn schedule_start(&mut self, node: u64, millis_min: u64, millis_max: u64) {
-        let delay = self.random_delay(node, millis_min, millis_max);
+    pub(super) fn schedule_start(&mut self, node: u64, delay_millis: Range<u64>) {
+        let delay = self.random_delay(node, delay_millis);
         self.queue.push(self.now + delay, Event::StartProcess { node });
     }
 
@@ -269,7 +289,7 @@ impl<A: Application> World<A> {
             Halt::Removed => self.roster.retire(node),
             Halt::Superseded(_) => {
                 reachable!(self.coverage, Superseded);
-                // A disk that has failed may not have recorded it. The node must then stop again.
+                // A disk that has failed may not have recorded that the node is superseded. The node must then stop again.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
             Halt::OtherRules(_) if self.host(node).is_impostor => self.keep_impostor_off(node),
@@ -278,7 +298,7 @@ impl<A: Application> World<A> {
             Halt::StateMachineFailed(failure) => self.on_machine_failure(node, failure),
             _ => {}
         }
-        self.schedule_start(node, 100, 1000);
+        self.schedule_start(node, HALT_RESTART_DELAY_MILLIS);
     }
 
     /// Ends the process of a node. Returns what happened to the write in progress.
@@ -298,6 +318,7 @@ impl<A: Application> World<A> {
             );
         }
         let Some(process) = self.remove_process(node) else { return interrupted_write };
+        // A node of an earlier release keeps its own files while it runs. They go back to the disk of its host.
         let is_write_lost = process.is_writing && rng.chance(1, 2);
         if let Some(files) = process.into_files(is_write_lost) {
             self.host(node).disk.replace_files(files);
@@ -329,6 +350,7 @@ impl<A: Application> World<A> {
         host.busy_until = 0;
         let lost_events = host.deferred_events.take().unwrap_or_default();
         if host.is_paused {
+            // The pause outlasts the process, so later events are still deferred.
             host.deferred_events = Some(Vec::new());
         }
         for event in lost_events {
@@ -345,13 +367,13 @@ impl<A: Application> World<A> {
             self.break_connection_soon(attempt);
         }
         self.clear_links(node);
-        if ended_process.shutdown_deadline.is_some() {
+        let is_graceful = ended_process.shutdown_deadline.is_some();
+        if is_graceful {
             self.workload.record_stop(node);
         }
         for peer in (1..=self.roster.spare_host()).filter(|peer| *peer != node) {
-            let is_graceful = ended_process.shutdown_deadline.is_some();
-            let millis_max = if is_graceful { 20 } else { 2000 };
-            let delay = self.random_delay(link_key(peer, node), 5, millis_max);
+            let detection_millis = if is_graceful { CLOSE_DETECTION_MILLIS } else { CRASH_DETECTION_MILLIS };
+            let delay = self.random_delay(link_key(peer, node), detection_millis);
             let Some(peer_process) = &self.hosts[super::index_of(peer)].process else { continue };
             for address in peer_process.links.keys().filter(|address| address.node == node) {
                 self.queue.push(

@@ -26,9 +26,9 @@ const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
 const MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
 const OVERHEAD_BYTES: u64 = 30;
-/// Factor by which the waiting payload may exceed what has to be sent.
+/// Factor by which the waiting payload, with its copies, may exceed the distinct payload.
 const WASTE_FACTOR_MAX: u64 = 4;
-/// Number of repetitions of a batch for a follower that are too many. One may follow a new leader epoch.
+/// Maximum number of waiting copies of a batch for a follower: the original, and one that follows a new leader epoch.
 const BATCH_COPIES_MAX: u64 = 2;
 
 /// What a link carries.
@@ -45,7 +45,7 @@ pub(super) enum LinkMessage {
     Reply(Attempt, Reply),
 }
 
-/// The identity of a chunk of payload.
+/// Identifies a chunk of payload, so that a link can recognize copies of it.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum PayloadId {
     Entry {
@@ -56,9 +56,9 @@ enum PayloadId {
         index: u64,
         offset: u64,
     },
-    /// A batch for a follower.
+    /// A batch for a follower, by its partition and its first offset.
     Batch(PartitionId, Offset),
-    /// A batch for a consumer.
+    /// A batch for a consumer, by the first bytes of its encoded records.
     Consumed {
         client: u64,
         checksum: [u8; 8],
@@ -145,7 +145,7 @@ impl LinkMessage {
 pub(super) enum SendOutcome {
     /// It does not have to wait.
     Leaves(Departure),
-    /// It waits. If it is the first one to, [`Link::fill_window`] is due at `window_at`.
+    /// It waits. The caller must call [`Link::fill_window`] at `window_at`, which is `None` if a call is scheduled already.
     Waits { window_at: Option<u64> },
     /// Its queue is full.
     Dropped(LinkMessage),
@@ -183,7 +183,7 @@ pub(super) struct Link {
     waiting_bytes: u64,
     /// Bytes of these chunks, with one copy of each.
     distinct_bytes: u64,
-    /// A batch that waits for a follower too many times.
+    /// A batch for a follower of which more than [`BATCH_COPIES_MAX`] copies have waited at once.
     repeated_batch: Option<(PartitionId, Offset)>,
 }
 
@@ -195,7 +195,7 @@ struct Queued {
     message: LinkMessage,
 }
 
-/// Returns the time that bytes take at a bandwidth in kbit/s.
+/// Returns the nanoseconds that bytes take at a bandwidth. One kbit/s is one bit per millisecond.
 fn transmission_time(bytes: u64, kbits_per_second: u64) -> u64 {
     bytes * 8 * MILLISECOND / kbits_per_second
 }
@@ -255,14 +255,18 @@ impl Link {
         let mut at = now;
         let window_end = now + WINDOW_DURATION;
         self.prefers_snapshot = !self.prefers_snapshot;
+        // The lanes are in the order of their priorities.
         let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
-        // In every other window, the records go last.
-        lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
+        if self.prefers_snapshot {
+            // Move the records to the end: `false` sorts first, and the sort is stable.
+            lanes.sort_by_key(|(lane, _)| **lane == Lane::Records);
+        }
         for (_, queue) in lanes {
             while let Some(queued) = queue.pop_front_if(|queued| at + queued.remaining_time <= window_end) {
                 at += queued.remaining_time;
                 departures.push(Departure { at, message: queued.message });
             }
+            // A message that does not fit takes the rest of the window.
             if let Some(queued) = queue.front_mut() {
                 queued.remaining_time -= window_end - at;
                 at = window_end;
@@ -304,7 +308,7 @@ impl Link {
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
 
-    /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
+    /// Describes wasted bandwidth: too many copies of one batch, or a queue that is mostly copies, which take over a second.
     pub(super) fn describe_waste(&self, kbits_per_second: u64, is_reordered: bool) -> Option<String> {
         let reorder_note = if is_reordered { " while messages are out of order" } else { "" };
         let Link { waiting_bytes, distinct_bytes, .. } = self;

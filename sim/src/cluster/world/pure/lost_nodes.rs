@@ -33,7 +33,7 @@ impl<A: Application> World<A> {
             {
                 self.checkers.ignore_node(node);
                 self.roster.bring_back(node);
-                self.schedule_start(node, 0, RETURNS_WITHIN);
+                self.schedule_start(node, 0..RETURNS_WITHIN);
             } else {
                 self.checkers.exempt(Exemption::LostNodesStayAway);
             }

@@ -26,7 +26,9 @@ const SLOW_ONE_IN: u64 = 10;
 /// A fault that slows down a state machine. Times are in nanoseconds.
 struct Slowdown {
     fault_id: u64,
+    /// Time that each command takes.
     command_time: u64,
+    /// Bound of the random time of a slow call that applies no command.
     query_time_max: u64,
     ends_at: u64,
 }
@@ -34,7 +36,9 @@ struct Slowdown {
 /// How a misconfigured initial member differs from the others.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mismatch {
+    /// It runs another application.
     Program,
+    /// Its initial state has an additional key.
     State,
 }
 
@@ -45,9 +49,14 @@ impl<A: Application> World<A> {
         self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now_millis))
     }
 
+    /// Checks whether an initial member can be misconfigured. That needs the key-value store, and nodes of this build only.
+    fn can_misconfigure_member(&self) -> bool {
+        self.app.coordinates() && self.old_release.is_none()
+    }
+
     /// Returns what is wrong with an initial member, if a fault has misconfigured it.
     fn initial_member_mismatch(&self, node: u64) -> Option<Mismatch> {
-        if !self.app.coordinates() || self.old_release.is_some() {
+        if !self.can_misconfigure_member() {
             return None;
         }
         self.active_faults().find_map(|window| {
@@ -62,7 +71,8 @@ impl<A: Application> World<A> {
         let mismatch = self.initial_member_mismatch(node);
         let is_impostor = self.host(node).is_impostor || mismatch == Some(Mismatch::Program);
         let machine = if is_impostor && let Some(impostor) = self.app.impostor() {
-            Recorded::new(impostor, false)
+            let is_recording = false;
+            Recorded::new(impostor, is_recording)
         } else {
             let mut machine = self.hosts[super::index_of(node)].disk.database.open(&self.app, release)?;
             if mismatch.is_some() {
@@ -70,7 +80,8 @@ impl<A: Application> World<A> {
                     Command::Put { key: "imported".into(), value: "before the start".into() };
                 machine.apply_in(&Context::default(), &import_command.encode());
             }
-            let machine = Recorded::new(machine, true).recording_changes(self.is_on_disk);
+            let is_recording = true;
+            let machine = Recorded::new(machine, is_recording).recording_changes(self.is_on_disk);
             machine.with_default_methods(self.scenario.shape.has_default_methods)
         };
         machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
@@ -92,7 +103,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Restarts a misconfigured initial member once, so that its boot number is higher than that of its successor.
+    /// Restarts a misconfigured initial member once, so that its boot number is higher than that of the node that
+    /// replaces it.
     pub(super) fn restart_misconfigured_member(&mut self, node: u64) {
         if self.initial_member_mismatch(node).is_some() {
             self.end_process(node, Cut::Killed);
@@ -102,7 +114,7 @@ impl<A: Application> World<A> {
 
     /// Starts an initial member with the right program and state on an empty disk. No cluster may have formed with it.
     pub(super) fn correct_initial_member(&mut self, node: u64, window: &Window) {
-        if !self.app.coordinates() || self.old_release.is_some() {
+        if !self.can_misconfigure_member() {
             return;
         }
         if self.checkers.has_formed() {
@@ -116,7 +128,8 @@ impl<A: Application> World<A> {
         self.start(node);
     }
 
-    /// Checks that only the poison halts a node, and that an operator learns what to do.
+    /// Checks that a state machine fails only at the poison command, which the fault makes fail, and that the halt tells the
+    /// operator to correct the program.
     pub(super) fn on_machine_failure(&mut self, node: u64, failure: &StateMachineFailure) {
         if self.is_on_disk && failure.message != INJECTED_FAULT_MESSAGE {
             return self.on_database_failure(node, &failure.to_string());
@@ -132,7 +145,7 @@ impl<A: Application> World<A> {
         self.count_effect_of_kind(FaultKind::Poison);
     }
 
-    /// Schedules the job that has the state machine of a node.
+    /// Schedules a job that needs the state machine of a node, for the time at which its work would end.
     pub(super) fn schedule_execution(&mut self, node: u64, job: NodeJob) {
         let slowdown = self.slowdown_of(node);
         let Some(process) = &mut self.hosts[super::index_of(node)].process else { return };

@@ -62,6 +62,7 @@ mod versions;
 mod work;
 mod worker;
 
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -100,9 +101,13 @@ use crate::kit::trace::Trace;
 /// Time at which the leader gets the first commands of the backlog, in nanoseconds.
 const BACKLOG_START: u64 = 6000 * MILLISECOND;
 
+/// Range of the delay with which the first process of a node starts, in milliseconds.
+const FIRST_START_DELAY_MILLIS: Range<u64> = 0..200;
+
 /// Runs a scenario with an application, to its end or to the first violation.
 ///
-/// The report is that of [`World::run`], but your crate does not compile the world for its own types.
+/// It returns the same report as [`World::run`]. It erases the type of the application, so your crate need not compile the
+/// generic code of the world again.
 #[must_use]
 pub fn run(scenario: Scenario, app: impl Application, options: Options) -> Report {
     run_erased(scenario, Erased::new(app), options)
@@ -140,10 +145,13 @@ fn link_key(node: u64, peer: u64) -> u64 {
 /// Use it to step through a run. For a whole run, [`run`] compiles much faster.
 pub struct World<A: Application> {
     scenario: Scenario,
-    /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.
+    /// Release of the library that the nodes run before their upgrade. With `None`, they run this build at a lower
+    /// feature level.
     old_release: Option<Release>,
     app: A,
+    /// What is installed on each host.
     roster: Roster,
+    /// Internal limits of the library, as this run sets them. They apply while the guard from `enter` lives.
     knobs: Knobs,
     phases: Phases,
     seed: Seed,
@@ -153,11 +161,15 @@ pub struct World<A: Application> {
     network_faults: NetworkFaults,
     /// Faults of the gossip network: the same plan as `network_faults`, with its own random draws.
     gossip_faults: NetworkFaults,
+    /// The random streams of the world, by purpose and key.
     choices: Choices,
+    /// The hosts in the order of their numbers. The last one is the spare host.
     hosts: Vec<Host<A::Machine>>,
+    /// The clients that send the calls of the application.
     clients: Vec<Client<A::Memory>>,
-    /// `None` without programs, and once all have ended.
+    /// The async tasks of the workload, such as producers and operators. `None` if there are none, or all have ended.
     programs: Option<program_runtime::RunningPrograms>,
+    /// The state that the world shares with the programs.
     workload: WorldHandle,
     /// The open connections, each as the numbers of a client and of a host.
     client_connections: BTreeSet<(u64, u64)>,
@@ -171,10 +183,13 @@ pub struct World<A: Application> {
     last_election_at: u64,
     /// Time at which an operator last requested a leadership transfer.
     last_transfer_request_at: u64,
+    /// Keeps the messages on each path in order, unless a fault lets one overtake.
     arrivals: Arrivals,
     checkers: Checkers,
+    /// The calls of the clients, with their outcomes.
     history: History,
     trace: Trace,
+    /// How often each fault has had an effect.
     effects: Effects,
     coverage: Coverage,
     /// Forced recoveries that have begun, by the index of the fault in the plan.
@@ -268,8 +283,8 @@ impl<A: Application> World<A> {
         processes.map(|process| process.round_trip_image(&self.app)).sum()
     }
 
-    /// Returns what was recorded of each running node since the last call. Starts to record the other nodes, each
-    /// in a ring from `new_ring`.
+    /// Returns the flight recording of each running node since the last call. A node that was not being recorded gets a ring
+    /// buffer from `new_ring`, and is recorded from now on.
     fn take_tapes(&mut self, new_ring: impl Fn() -> Ring) -> Vec<Tape> {
         let _knobs = self.knobs.enter();
         let processes =
@@ -333,7 +348,7 @@ impl<A: Application> World<A> {
     pub fn report(self) -> Report {
         Report {
             effects: self.effects,
-            coverage: self.coverage,
+            marks: self.coverage,
             tally: self.checkers.tally().clone(),
             history: self.history,
             simulated: Duration::from_nanos(self.now),
@@ -350,7 +365,7 @@ impl<A: Application> World<A> {
 
     fn schedule_initial_events(&mut self) {
         for node in 1..=self.scenario.shape.nodes {
-            let delay = self.random_delay(node, 0, 200);
+            let delay = self.random_delay(node, FIRST_START_DELAY_MILLIS);
             let first_start_at = self.scenario.shape.first_start_at(node) * MILLISECOND;
             self.queue.push(first_start_at + delay, Event::StartProcess { node });
         }
@@ -374,7 +389,8 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Handles an event. One for a paused or busy node waits, and one for a process that has ended is lost.
+    /// Handles an event. An event for a paused or busy node is deferred, and an event for a process that has ended is
+    /// dropped.
     fn dispatch(&mut self, event: Event) {
         if let Some(Recipient { node, process_number }) = event.recipient() {
             let host = self.host(node);
@@ -432,10 +448,10 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Draws a delay between `millis_min` and `millis_max` milliseconds, and returns it in nanoseconds. `key` selects the random
-    /// stream of the node, link or client that waits.
-    fn random_delay(&mut self, key: u64, millis_min: u64, millis_max: u64) -> u64 {
+    /// Draws a delay from a range of milliseconds, and returns it in nanoseconds. `key` selects the random stream of
+    /// the node, link or client that waits.
+    fn random_delay(&mut self, key: u64, millis: Range<u64>) -> u64 {
         let stream = self.choices.stream(Draw::Pause, key);
-        stream.between(millis_min * MILLISECOND, millis_max * MILLISECOND)
+        stream.between(millis.start * MILLISECOND, millis.end * MILLISECOND)
     }
 }

@@ -1,5 +1,7 @@
 //! The network of the pure world: decides the fate of each message, and connects the nodes.
 
+use core::ops::Range;
+
 use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
@@ -18,6 +20,11 @@ use crate::reachable;
 /// Time for which the QUIC server of a stopped node waits for its clients, in nanoseconds.
 const CLOSE_TIMEOUT: u64 = 500 * MILLISECOND;
 
+/// Range of the delay before a node first dials an address, in milliseconds.
+const DIAL_DELAY_MILLIS: Range<u64> = 1..60;
+/// Range of the delay before it dials again after a failure, in milliseconds.
+const REDIAL_DELAY_MILLIS: Range<u64> = 100..500;
+
 impl<A: Application> World<A> {
     /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
     pub(super) fn send(&mut self, sender_host: u64, to: &Peer, message: Message) -> Option<u64> {
@@ -26,6 +33,7 @@ impl<A: Application> World<A> {
         let sender = self.node_id_of(sender_host);
         let lineage = self.host(sender_host).node().and_then(|node| node.lineage());
         let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
+        // A message that a gray failure drops counts as sent, because the sender does not notice the loss.
         let mut is_sent = route.is_some();
         if let Some((dialed_host, receiver_id)) = route
             && let Some(receiving_host) = self.receiving_host(dialed_host, receiver_id, &message)
@@ -126,7 +134,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Decides the fate of a message whose last byte leaves at a time.
+    /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `at`.
     fn depart(&mut self, path: Path, at: u64, link_message: LinkMessage) {
         let Path { from, to } = path;
         let LinkMessage::Message(envelope, message) = link_message else {
@@ -137,7 +145,8 @@ impl<A: Application> World<A> {
         else {
             return;
         };
-        // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
+        // A wrong receiver with a lower feature level would drop the message. Skip it, or the checkers would blame the
+        // sender.
         if let Some(Host(wrong_host)) = misdelivered_to
             && level_of(&message) <= self.host(wrong_host).feature_level
         {
@@ -174,6 +183,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Applies the faults of the network to a packet. `length` is expensive, so it is called only if a fault depends on it.
     fn decide_fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
         let needs_length = self
             .network_faults
@@ -218,12 +228,9 @@ impl<A: Application> World<A> {
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
     /// Otherwise it retries later.
     pub(super) fn dial(&mut self, node: u64, process_number: u64, address: Address) {
-        if !self
-            .host(node)
-            .process
-            .as_ref()
-            .is_some_and(|process| process.dialed_addresses.contains(&address))
-        {
+        let Some(process) = &self.host(node).process else { return };
+        let has_hung_up = !process.dialed_addresses.contains(&address);
+        if has_hung_up {
             return;
         }
         let reached_host = self.dialed_host(node, address.node);
@@ -231,12 +238,13 @@ impl<A: Application> World<A> {
         let peer = reached_host.unwrap_or(address.node);
         let is_listening =
             reached_host.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        // The packets of a handshake fit every path.
         let handshake_length = || 0;
         let works_both_ways =
             self.arrival_time(Path { from: node, to: peer }, now, handshake_length).is_some()
                 && self.arrival_time(Path { from: peer, to: node }, now, handshake_length).is_some();
         if !is_listening || !works_both_ways || !self.names.resolves(address) {
-            let delay = self.random_delay(link_key(node, peer), 100, 500);
+            let delay = self.random_delay(link_key(node, peer), REDIAL_DELAY_MILLIS);
             return self.queue.push(now + delay, Event::Dial { node, process_number, peer: address });
         }
         let peer_id = self.node_id_of(peer);
@@ -259,7 +267,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return };
         process.dialed_addresses.insert(address);
         let process_number = process.number;
-        let delay = self.random_delay(link_key(node, address.node), 1, 60);
+        let delay = self.random_delay(link_key(node, address.node), DIAL_DELAY_MILLIS);
         self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
     }
 
@@ -281,7 +289,7 @@ impl<A: Application> World<A> {
             process.links.remove(&address);
         }
         self.deliver(node, link_down(address));
-        let delay = self.random_delay(link_key(node, peer), 100, 500);
+        let delay = self.random_delay(link_key(node, peer), REDIAL_DELAY_MILLIS);
         self.queue.push(self.now + delay, Event::Dial { node, process_number, peer: address });
     }
 }

@@ -83,16 +83,13 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Carries out all outputs of a node.
+    /// Carries out all outputs of a node. Then charges its work, checks its state, and sets its timer.
     pub(super) fn drain(&mut self, node: u64) {
         let mut unreachable_peers = Vec::new();
         let mut output_count = 0;
         loop {
             while let Some(action) = self.host(node).process.as_mut().and_then(Process::poll) {
-                if matches!(
-                    action,
-                    DriverAction::Output(_) | DriverAction::Task(_, Some(_)) | DriverAction::Job(_, Some(_))
-                ) {
+                if action.has_output() {
                     output_count += 1;
                 }
                 self.perform(node, action, &mut unreachable_peers);
@@ -104,9 +101,11 @@ impl<A: Application> World<A> {
                 break;
             }
             let Some(peer) = unreachable_peers.pop() else { break };
+            // Report each peer once. The report may cause further outputs, which the next round carries out.
             unreachable_peers.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
         }
+        // A node of an earlier release has run its reads and jobs itself. The world only delays their results.
         while let Some(result) = self.host(node).process.as_mut().and_then(Process::take_released_result) {
             if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
                 self.deliver_after_disk_delay(node, result);
@@ -155,6 +154,8 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Observes the output that stands for a task or a job, if it has one. A targeted fault cannot make such an output
+    /// get lost.
     fn observe_work(&mut self, node: u64, output: Option<&Output>) {
         if let Some(output) = output {
             self.observe(node, output);
@@ -162,6 +163,7 @@ impl<A: Application> World<A> {
         }
     }
 
+    /// Passes an output to the checkers, the coverage marks and the trace.
     fn observe(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
         self.checkers.on_output(self.roster.id(node), output);
@@ -195,7 +197,7 @@ impl<A: Application> World<A> {
                 reachable!(self.coverage, SnapshotRepaired);
                 self.host(node).disk.on_snapshot_repaired(at);
             }
-            // A hung disk of this world withholds a result without running, which the node rightly reports.
+            // A hung disk withholds the result of a write, so the node is right to report that it is missing.
             Output::Event(NodeEvent::DutyViolated { duty: PASS_RESULTS_DUTY, .. })
                 if self.has_overdue_write(node) => {}
             Output::Event(NodeEvent::DutyViolated { reason, .. }) => {
@@ -245,7 +247,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_timer(&mut self, node: u64) {
         let now = self.now;
         if let Some(process) = &mut self.host(node).process {
-            // This timer has fired. A later one stays set.
+            // The timer is no longer set, unless it is for a later time.
             if process.next_timer_at.is_some_and(|timer_at| timer_at <= now) {
                 process.next_timer_at = None;
             }

@@ -34,6 +34,7 @@ impl<A: Application> World<A> {
                 self.lose_all_but(*node);
             }
             Fault::Restore { node } if self.is_member(*node) => {
+                // The operator stops the node for the backup, in half of the cases gracefully.
                 let is_graceful =
                     self.choices.choose(Draw::Fault, self.scenario.faults[fault_index].id, 2) == 1;
                 if is_graceful {
@@ -109,6 +110,7 @@ impl<A: Application> World<A> {
                 self.check_initial_member(*node, window)
             }
             Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
+            // A split brain that has happened ends the run.
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.use_aliases = false,
             Fault::Relocation => {
@@ -134,6 +136,7 @@ impl<A: Application> World<A> {
             Fault::Restore { node } => {
                 self.end_process(*node, Cut::Killed);
                 let binary = Binary { app: &self.app, release: self.installed_release(*node) };
+                // The restore begins with a backup. The end of the fault restores it.
                 match self.hosts[super::index_of(*node)].disk.back_up_with(binary, &owner(*node)) {
                     Some(Ok(backup)) => _ = self.backups.insert(fault_index, backup),
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
@@ -177,7 +180,8 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn start_soon(&mut self, node: u64) {
-        self.schedule_start(node, 10, 300);
+        let delay_millis = 10..300;
+        self.schedule_start(node, delay_millis);
     }
 
     /// Continues the cluster with one node, which starts on its recovered or restored disk.
@@ -197,6 +201,7 @@ impl<A: Application> World<A> {
         match recovered {
             Ok((rows, survivor_state, durable)) => {
                 self.effects.count(window.id, window.fault.kind());
+                // Some of the lost nodes may run again beside the new cluster.
                 self.bring_back(node, &survivor_state.durable);
                 self.checkers.adopt_rows(&self.app, rows, &durable);
                 self.checkers.on_recovery(node, &survivor_state, &durable);
@@ -265,7 +270,7 @@ impl<A: Application> World<A> {
         self.start_soon(spare_host);
     }
 
-    /// Counts an effect of the fault of this kind. A plan has at most one of each such kind.
+    /// Counts an effect of the first fault of this kind. Use it for kinds of which a plan has at most one.
     pub(super) fn count_effect_of_kind(&mut self, kind: FaultKind) {
         if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
             self.effects.count(window.id, kind);

@@ -24,6 +24,7 @@ impl<A: Application> World<A> {
         }
         let planned_quorum_until = shape.quorum_until;
         self.phases.advance(shape, now_millis, &self.history, &self.workload, &mut self.checkers);
+        // `advance` ends a phase by moving its end in `shape` to the present time.
         if shape.work_until == now_millis {
             self.wake_clients();
             return self.check_end();
@@ -66,7 +67,8 @@ impl<A: Application> World<A> {
     fn can_end(&mut self, are_clients_idle: bool) -> bool {
         for node in 1..=self.roster.spare_host() {
             self.host(node).has_partition_output = true;
-            self.check_node(node, 0);
+            let output_count = 0;
+            self.check_node(node, output_count);
         }
         let present_nodes = self.roster.present_nodes(&self.scenario, &self.effects, &self.checkers);
         let are_all_running = present_nodes.is_subset(&self.running_node_ids().collect());

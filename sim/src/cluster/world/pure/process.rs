@@ -29,6 +29,10 @@ use crate::cluster::releases::ReleasedNode;
 use crate::cluster::releases::protocol::{self, Files, Turn};
 use crate::cluster::world::names::Address;
 
+/// The first release of an application, and the first version of its rules.
+const FIRST_APP_RELEASE: u16 = 1;
+const FIRST_RULES_VERSION: u16 = 1;
+
 /// What a process runs.
 enum Program<M> {
     /// A node of this build.
@@ -49,26 +53,28 @@ pub(super) struct Process<M> {
     /// Number of the process on its node, from 1.
     pub(super) number: u64,
     program: Program<M>,
-    /// Release of the user's program.
+    /// Release of the application, which is independent of the release of the library.
     app_release: u16,
-    /// Recording of the latest inputs and outputs, if it was requested.
+    /// Ring buffer of the flight recorder, with the latest inputs and outputs. `None` until a recording is requested.
     ring: Option<Ring>,
     /// Clients that wait for an answer, by request.
     pub(super) requests: SortedMap<RequestId, Attempt>,
+    /// What the answers to the pending requests for records will claim, for the checkers.
     pub(super) claims: Claims,
-    /// The last sender that was announced to the node.
+    /// The sender of requests that the world has last announced to the node, as the QUIC server does.
     pub(super) announced_sender: Option<Sender>,
-    /// The last lineage of a peer that was announced to it.
+    /// The lineage of a peer that the world has last announced to the node.
     pub(super) announced_lineage: Option<Lineage>,
-    /// The job that has the state machine, until it runs.
+    /// The queued job that needs the state machine. The node cannot use the state machine until the job has run.
     job: Option<NodeJob>,
     /// Whether the driver skips the optional duties of `docs/develop/custom-driver.md`, and delays the others if it may.
     pub(super) has_minimal_driver: bool,
-    /// End of a graceful shutdown at the latest, in the world's time.
+    /// Time by which a graceful shutdown must end, in the world's time. `None` unless the process is shutting down.
     pub(super) shutdown_deadline: Option<u64>,
     last_request_id: RequestId,
     /// Gossip requests that the node has not responded to.
     pub(super) gossip_requests: SortedMap<CallId, Requester>,
+    /// ID of the last gossip request that has arrived.
     last_call_id: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dialed_addresses: BTreeSet<Address>,
@@ -89,7 +95,7 @@ pub(super) struct Start {
     pub(super) seed: Seed,
     pub(super) durable: Durable,
     pub(super) now: Instant,
-    /// Release of the user's program.
+    /// Release of the application.
     pub(super) app_release: u16,
     pub(super) has_custom_driver: bool,
     pub(super) has_minimal_driver: bool,
@@ -122,7 +128,7 @@ impl<M: StateMachine> Process<M> {
     fn new(number: u64, program: Program<M>) -> Process<M> {
         Process {
             step_effort: 0,
-            app_release: 1,
+            app_release: FIRST_APP_RELEASE,
             number,
             program,
             ring: None,
@@ -144,7 +150,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted or a job has its state
-    /// machine. Returns the length of the image in bytes.
+    /// machine. Returns the length of the image in bytes, or 0 if the node was not replaced.
     pub(super) fn round_trip_image<A: Application<Machine = M>>(&mut self, app: &A) -> usize {
         let Program::Current(driven) = &mut self.program else { return 0 };
         let node = &mut driven.machine;
@@ -168,7 +174,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    /// Ends the process. Returns the files of a node that runs an earlier release, without the last write if it `is_write_lost`.
+    /// Ends the process. Returns its files if it runs an earlier release. If `is_write_lost`, they lack the last write.
     pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
         match self.program {
             Program::Current(_) => None,
@@ -246,7 +252,7 @@ impl<M: StateMachine> Process<M> {
                 let executed = core::mem::take(&mut released.turn.executed).into_iter();
                 let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
                     index,
-                    version: 1,
+                    version: FIRST_RULES_VERSION,
                     command: command.into(),
                     answer: answer.into(),
                 });
@@ -275,6 +281,7 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
         let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
         match to {
+            // A minimal driver takes the last of several connections, and the others take the first.
             Peer::Node(node) if self.has_minimal_driver => links.rfind(|(_, id)| *id == node.value()),
             Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
             Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
@@ -354,7 +361,8 @@ impl<M: StateMachine> Process<M> {
         Some(driven.machine.finish())
     }
 
-    /// Keeps the job that has the state machine. Returns the number of entries that wait for it.
+    /// Queues a job that needs the state machine. Returns the number of entries that wait to be applied, or 0 if the
+    /// job applies none.
     pub(super) fn queue_job(&mut self, job: NodeJob) -> u64 {
         self.job = Some(job);
         if let Some(node) = self.node()
@@ -369,7 +377,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Runs the queued job, for at most `steps_max` entries or queries.
     pub(super) fn run_job(&mut self, steps_max: u64) -> Option<NodeInput> {
-        // The first step needs no permission.
+        // The job takes its first step without asking, and asks the closure before each further one.
         let mut remaining_steps = 1..steps_max;
         let Program::Current(driven) = &mut self.program else { return None };
         Some(driven.machine.run_local(self.job.take()?, || remaining_steps.next().is_some()))
@@ -386,6 +394,9 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Calls the node and counts its work. Does nothing if it runs an earlier release.
+    ///
+    /// The state machine is told that it is on the node's task meanwhile, so that it can report calls that should be
+    /// offloaded.
     fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
         let Program::Current(driven) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
@@ -417,15 +428,17 @@ impl<M: StateMachine> Process<M> {
     }
 }
 
-/// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
+/// Copies the state of the state machine of `node` into `new_machine`. Returns `None` if the state is on disk, or the two
+/// have different rules.
 fn copy_of_state_machine<M: StateMachine>(node: &Node<Recorded<M>>, new_machine: M) -> Option<Recorded<M>> {
     let original_machine = node.state_machine();
     let is_in_memory = original_machine.stored().is_none();
     if !is_in_memory || new_machine.rules() != original_machine.rules() {
         return None;
     }
-    let mut machine = Recorded::new(new_machine, true);
-    let version = node.rules_in_force().map_or(1, |rules| rules.version);
+    let is_recording = true;
+    let mut machine = Recorded::new(new_machine, is_recording);
+    let version = node.rules_in_force().map_or(FIRST_RULES_VERSION, |rules| rules.version);
     machine
         .restore_as(version, &original_machine.snapshot())
         .expect("a state machine reads what it has written");

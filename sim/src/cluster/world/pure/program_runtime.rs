@@ -32,13 +32,14 @@ pub(super) struct RunningPrograms {
     pub(super) runtime: Runtime,
     /// Time on the clock of the runtime at the start of the run.
     pub(super) origin: Instant,
+    /// The task that runs all programs, and ends with the last one.
     pub(super) task: JoinHandle<()>,
     pub(super) outbox: Outbox,
     /// Programs that wait for a reply, by the number of the request.
     pub(super) reply_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Outcomes for the next turn, each with the number of its request.
     pub(super) arrived_outcomes: Vec<(u64, Outcome)>,
-    /// Tickets of those requests that are commands in a session.
+    /// Tickets of the awaited commands that are in a session, by the number of the request.
     pub(super) tickets: SortedMap<u64, Ticket>,
     /// Time of the next turn, in milliseconds.
     pub(super) next_turn_millis: u64,
@@ -52,7 +53,9 @@ pub(super) struct Outbox(pub(super) Arc<Mutex<RequestQueues>>);
 pub(super) struct RequestQueues {
     /// ID of the node on each host, without the spare one.
     pub(super) node_ids: Vec<u64>,
+    /// Number of clients that were created so far.
     pub(super) client_count: u64,
+    /// Number of requests so far, which also numbers them across all clients.
     pub(super) request_count: u64,
     pub(super) unsent: Vec<UnsentRequest>,
 }
@@ -79,7 +82,10 @@ impl SimulatedTransport for Transport {
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut queues = lock(&self.outbox.0);
             queues.request_count += 1;
-            let attempt = Attempt::new(self.client, queues.request_count, 1, Address::of(to).node);
+            // The async client retries with a new request, so each one is a first attempt.
+            let attempt_number = 1;
+            let attempt =
+                Attempt::new(self.client, queues.request_count, attempt_number, Address::of(to).node);
             let attempt = Attempt { sender: self.sender, ..attempt };
             queues.unsent.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
         }
@@ -110,7 +116,8 @@ impl WorkloadEnvironment for Outbox {
             (0..node_count).map(|step| Names::default().own((client + step) % node_count + 1).name());
         let addresses =
             only_address.map_or_else(|| all_addresses.collect(), |only_address| vec![only_address]);
-        let credentials = credentials(holder, 0);
+        let first_authority = 0;
+        let credentials = credentials(holder, first_authority);
         let role = holder.principal.role();
         let sender = if holder.principal.name().is_some() { credentials.sender() } else { role.into() };
         let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
@@ -148,6 +155,7 @@ impl RunningPrograms {
         if ticket.number == Ticket::END {
             return None;
         }
+        // A ticket lets the cluster discard the results of all commands before `oldest`.
         let same_session = self.tickets.values().filter(|other| other.session == ticket.session);
         same_session.map(|other| other.number).find(|number| *number < ticket.oldest)
     }
@@ -157,7 +165,7 @@ impl RunningPrograms {
         let RunningPrograms { runtime, origin, task, reply_senders, arrived_outcomes: arrived, .. } = self;
         let now = *origin + Duration::from_millis(now_millis);
         runtime.block_on(async {
-            // The clock jumps, so that no task sees a time that is long past.
+            // The clock jumps to a millisecond before `now`, so that no task sees a time that is long past.
             advance((now - Duration::from_millis(1)).saturating_duration_since(Instant::now())).await;
             for (request_number, outcome) in arrived.drain(..) {
                 if let Some(reply_to) = reply_senders.remove(&request_number) {

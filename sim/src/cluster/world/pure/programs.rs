@@ -87,6 +87,7 @@ impl<A: Application> World<A> {
                 event.record(&mut self.checkers, &mut self.effects, &mut self.coverage)
             {
                 self.run_host_command(host, command);
+                // The command may have given a host another node ID.
                 for (host, id) in (1..).zip(&mut lock(&programs.outbox.0).node_ids) {
                     *id = self.roster.id(host);
                 }
@@ -95,7 +96,8 @@ impl<A: Application> World<A> {
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
         for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent {
             programs.reply_senders.insert(attempt.request_number, reply_to);
-            // Tenants send raw requests, for each other's sessions, too.
+            // The tickets of tenants are not checked: they send raw requests, also for each other's sessions. An empty
+            // command only renews a session.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
                 && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS_CLIENT_NAME)
                 && let Some(number) =

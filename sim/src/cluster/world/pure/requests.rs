@@ -2,6 +2,8 @@
 //!
 //! Lost packets are sent again, as QUIC does. A connection breaks if nothing arrives for some time.
 
+use core::ops::Range;
+
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::RequestId;
 use rivven_cluster::node::{Input, Reply, Request};
@@ -18,11 +20,19 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
 /// Time after which a connection without contact breaks, in nanoseconds.
 pub(super) const IDLE_TIMEOUT: u64 = 2000 * MILLISECOND;
-/// Delays after which a lost packet is sent again, in milliseconds.
+/// Times of the transmissions of a packet, in milliseconds after the first one. The packet arrives with the first that
+/// is not lost.
 const RETRANSMISSION_DELAYS: [u64; 4] = [0, 100, 300, 700];
 
 /// While the network has a fault, the stream of one in this many commands stalls.
 const STALL_ONE_IN: u64 = 16;
+
+/// Range of the duration of such a stall, in milliseconds.
+const STALL_MILLIS: Range<u64> = 20..500;
+/// Range of the time until a client notices that its connection was closed, in milliseconds.
+const CLOSE_DETECTION_MILLIS: Range<u64> = 1..80;
+/// Range of the time until a client notices that its connection was refused, in milliseconds.
+const REFUSAL_DETECTION_MILLIS: Range<u64> = 1..100;
 
 impl<A: Application> World<A> {
     /// Sends a request. The client gives up at `connect_deadline` if it has no connection by then.
@@ -40,7 +50,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Decides the fate of a request or a reply whose last byte leaves at a time.
+    /// Schedules the arrival of a request or a reply, or the failure that its client sees if it is lost.
     pub(super) fn deliver_client_message(&mut self, path: Path, leaves_at: u64, message: LinkMessage) {
         let length = || to_usize(message.length());
         let mut arrival = None;
@@ -50,13 +60,15 @@ impl<A: Application> World<A> {
                 break;
             }
         }
-        // A connection does not outlast a lasting fault of its host, and a paused process accepts no other.
+        // A fault that is still active after `faults_until` is a lasting one. No connection survives it.
         let is_lasting_fault = self.now >= self.scenario.shape.faults_until * MILLISECOND;
+        // A process that stays paused accepts no new connection.
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
             arrival = None;
         }
         let stall_time = self.stall_time(&message);
         match (message, arrival) {
+            // A reply on a stalled stream is lost.
             (LinkMessage::Reply(attempt, _), Some(_)) if stall_time > 0 => {
                 self.break_connection(attempt, stall_time)
             }
@@ -66,6 +78,7 @@ impl<A: Application> World<A> {
             (LinkMessage::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::ClientOutcome { attempt, outcome: Ok(reply) })
             }
+            // Without a connection, the client knows that its request was not sent.
             (LinkMessage::Request { attempt, connect_deadline, .. }, None)
                 if is_lasting_fault || !self.client_connections.contains(&(attempt.client, attempt.node)) =>
             {
@@ -87,8 +100,9 @@ impl<A: Application> World<A> {
         self.now >= self.scenario.shape.faults_until * MILLISECOND && self.host(node).is_paused
     }
 
-    /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
-    /// such a stream is lost.
+    /// Returns the nanoseconds for which the stream of a message stalls while other streams overtake it. That is 0 for most.
+    ///
+    /// Only the streams of commands and of requests for records stall.
     fn stall_time(&mut self, message: &LinkMessage) -> u64 {
         let attempt = match message {
             LinkMessage::Request { attempt, request, .. }
@@ -107,7 +121,7 @@ impl<A: Application> World<A> {
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
             && !self.network_faults.active().is_empty()
             && self.choices.stream(Draw::Stall, stream_key).chance(1, STALL_ONE_IN);
-        if stalls { self.random_delay(stream_key, 20, 500) } else { 0 }
+        if stalls { self.random_delay(stream_key, STALL_MILLIS) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
@@ -119,13 +133,13 @@ impl<A: Application> World<A> {
 
     /// Lets a client learn that the node of its request has closed the connection.
     pub(super) fn break_connection_soon(&mut self, attempt: Attempt) {
-        let delay = self.random_delay(client_key(attempt.client), 1, 80);
+        let delay = self.random_delay(client_key(attempt.client), CLOSE_DETECTION_MILLIS);
         self.break_connection(attempt, delay);
     }
 
     /// Lets a client learn that no process listens at the address of its request.
     fn refuse_connection(&mut self, attempt: Attempt) {
-        let delay = self.random_delay(client_key(attempt.client), 1, 100);
+        let delay = self.random_delay(client_key(attempt.client), REFUSAL_DETECTION_MILLIS);
         let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
         self.queue.push(self.now + delay, Event::ClientOutcome { attempt, outcome });
     }
@@ -145,6 +159,7 @@ impl<A: Application> World<A> {
         process
             .claims
             .record_request(id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
+        // The node attributes a request to the last sender that was announced to it, or else to the bare role of the caller.
         let is_sender_announced = process.announced_sender.unwrap_or_else(|| caller.into()) == attempt.sender;
         if !is_sender_announced {
             process.announced_sender = Some(attempt.sender);

@@ -10,6 +10,9 @@ use crate::cluster::app::Application;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Fault, FaultKind, Transition, Victim};
 
+/// The kind of the message that fetches a state on disk.
+const FETCH_KIND: u64 = 1;
+
 /// Returns the transition of which an output is a step.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others are ordinary work")]
 fn transition_of(output: &Output) -> Option<Transition> {
@@ -20,9 +23,9 @@ fn transition_of(output: &Output) -> Option<Transition> {
         Output::Send { message, .. } => match message {
             Message::Announce { .. } | Message::Notice { .. } => Some(Transition::Join),
             Message::Raft(message) if message.body == Body::TimeoutNow => Some(Transition::HandOver),
-            // The messages about a state on disk are at index 0, and have their kind as the length. Kind 1 is a fetch.
+            // The messages about a state on disk are parts of a snapshot at index 0. Their `length` holds their kind.
             Message::Transfer(SnapshotMessage::Part { parcel, .. }) if parcel.at.index.value() == 0 => {
-                (parcel.length == 1).then_some(Transition::Fetch)
+                (parcel.length == FETCH_KIND).then_some(Transition::Fetch)
             }
             Message::Transfer(_) => Some(Transition::Transfer),
             _ => None,
@@ -43,7 +46,7 @@ impl<A: Application> World<A> {
     pub(super) fn trigger_faults_at_output(&mut self, host: u64, output: &Output) -> bool {
         let Some(transition) = transition_of(output) else { return false };
         let Output::Send { to, .. } = output else {
-            // A step without a message has only its node to lose.
+            // This step has no message that could be lost. If the fault aims at the message, the node loses power instead.
             let is_step_lost = self.trigger_targeted_faults(host, transition, None);
             if is_step_lost {
                 self.cut_power_soon(host);
@@ -101,7 +104,8 @@ impl<A: Application> World<A> {
     }
 
     fn cut_power_soon(&mut self, node: u64) {
-        let at = self.now + self.random_delay(node, 0, 3);
+        let delay_millis = 0..3;
+        let at = self.now + self.random_delay(node, delay_millis);
         let process_number = self.host(node).last_process_number;
         self.queue.push(at, Event::Outage { node, process_number });
     }

@@ -76,7 +76,8 @@ impl<A: Application> World<A> {
     pub(super) fn change_version(&mut self, node: u64) {
         if self.roster.is_enabled(node) && !self.host(node).is_kept_off {
             self.end_process(node, Cut::Killed);
-            self.schedule_start(node, 100, 500);
+            let delay_millis = 100..500;
+            self.schedule_start(node, delay_millis);
         }
     }
 }

@@ -58,7 +58,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         let Some(process_number) = host.process_number() else { return };
         host.busy_until = busy_until;
-        host.deferred_events.get_or_insert_default();
+        host.start_deferring_events();
         self.queue.push(busy_until, Event::WorkDone { node, process_number });
     }
 
@@ -104,6 +104,7 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + BURST_INTERVAL, Event::ProposeBacklog);
         let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.is_leader(*node)) else { return };
         for number in self.proposed_backlog_count..self.proposed_backlog_count + BURST_COMMANDS {
+            // No topic has this ID.
             let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));
             let id = RequestId::new(FIRST_REQUEST_ID + number);
@@ -113,9 +114,10 @@ impl<A: Application> World<A> {
         self.complete_step(node);
     }
 
+    /// Checks whether a node is a leader that has committed in its term, and is neither paused nor busy.
     pub(super) fn is_leader(&self, node: u64) -> bool {
         let host = &self.hosts[index_of(node)];
-        host.deferred_events.is_none()
+        !host.is_deferring_events()
             && host.process.as_ref().is_some_and(|process| process.has_committed_in_its_term())
     }
 }

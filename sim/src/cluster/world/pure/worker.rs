@@ -21,10 +21,10 @@ use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Record;
 use crate::reachable;
 
-/// Lifetime of the sessions that some programs open during the faults.
+/// Lifetime of the sessions that some workers open during the faults.
 const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
-/// Longest time for which a program waits for an answer.
+/// Time for which a session must still last, so that a worker uses it for a command after the faults.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// Set in the ID of a request that opens or renews a session.
@@ -51,7 +51,8 @@ impl<M> Worker<M> {
         self.pending_call.is_none()
     }
 
-    /// Returns the ID of the pending request: the number of its call, followed by [`OPENS_SESSION_BIT`].
+    /// Returns the ID of the pending request: the number of its call in the upper bits, and [`OPENS_SESSION_BIT`] in
+    /// the lowest.
     fn request_id(&self) -> u64 {
         let is_opening_session =
             self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening_session);
@@ -63,7 +64,8 @@ impl<M> Worker<M> {
         self.ticket.client.is_multiple_of(2)
     }
 
-    /// Checks whether the program mostly reads, with short pauses. It notices a deposed leader that still answers.
+    /// Checks whether the worker is one of those with short think times. Such a worker notices a deposed leader that
+    /// still answers.
     fn is_reader(&self) -> bool {
         self.ticket.client.is_multiple_of(3)
     }
@@ -107,6 +109,8 @@ impl<M> Worker<M> {
 
 impl<A: Application> World<A> {
     /// Lets a worker send its next call, or cancel the present one. Returns the time of its next timer.
+    ///
+    /// `has_faults` says whether the run is in its phase of faults, in which workers also misbehave.
     pub(super) fn run_worker(&mut self, client_index: usize, has_faults: bool, is_work_over: bool) -> u64 {
         let now = self.now;
         let instant = self.instant();
@@ -138,7 +142,7 @@ impl<A: Application> World<A> {
             return worker.next_call_at;
         }
         worker.ticket.operation += 1;
-        // After the faults, each call must succeed. Before, some programs have a short timeout.
+        // After the faults, each call must succeed. Before, some calls have a short timeout.
         let has_short_timeout = has_faults && worker.rng.chance(1, 8);
         let usual_timeout = if has_faults {
             self.scenario.shape.patience
@@ -164,18 +168,19 @@ impl<A: Application> World<A> {
                 until: times_out_at,
             },
             Call::Command(_) => {
-                // After the faults, the program does not use a session that may end while it waits.
+                // After the faults, the worker does not use a session that may end while it waits.
                 let session_state = worker.session.and_then(|session| client.machine.session(session));
                 let session_expiry = session_state.and_then(|session_state| session_state.time().until());
                 let outlasts_call = session_expiry.is_some_and(|expiry| instant + CALL_TIMEOUT_MAX < expiry);
-                worker.command_input(outlasts_call || has_faults, has_faults)
+                let may_reuse_session = outlasts_call || has_faults;
+                worker.command_input(may_reuse_session, has_faults)
             }
         };
         client.machine.handle(instant, input);
         cancels_at
     }
 
-    /// Handles the end of a request of a program.
+    /// Handles the end of a request of a worker.
     pub(super) fn on_call_done(&mut self, client_index: usize, id: u64, result: Result<Reply, ClientError>) {
         let at = self.instant();
         let client = &mut self.clients[client_index];
@@ -226,6 +231,7 @@ impl<A: Application> World<A> {
         let record =
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         self.trace.record(now, &record);
+        // The think time before the next call. A reader has a quarter of it.
         let (millis_min, millis_max) = self.scenario.shape.think;
         let (millis_min, millis_max) =
             if worker.is_reader() { (millis_min / 4, millis_max / 4 + 1) } else { (millis_min, millis_max) };

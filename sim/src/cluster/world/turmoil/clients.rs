@@ -18,7 +18,7 @@ use super::worker::Worker;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::actor::{Actor, WorkloadEnvironment};
 use crate::cluster::workload::programs::Programs;
-use crate::cluster::world::hosts::net::NetworkState;
+use crate::cluster::world::hosts::net::{ANY_PORT, NetworkState};
 use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
 use crate::cluster::world::identities::{Holder, cluster};
@@ -43,8 +43,10 @@ impl WorkloadEnvironment for ClientHost {
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let environment =
-            self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default()).expect("a port is free");
+        let environment = self
+            .network
+            .environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
+            .expect("a port is free");
         let config = ClientConfig {
             addresses: match only_address {
                 Some(address) => vec![address],
@@ -61,7 +63,7 @@ impl WorkloadEnvironment for ClientHost {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let environment = self.network.environment(Host::CLIENTS, 0, seed, PauseGate::default());
+        let environment = self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default());
         let enrolled = Arc::clone(&self.enrolled);
         Box::pin(async move {
             let (pair, private_key) = key_pair(seed)?;

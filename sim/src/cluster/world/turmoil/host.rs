@@ -64,6 +64,7 @@ pub(super) async fn run_node(
         let exit = hardware.pause_gate.guard(run_process(shared.clone(), host, installation.clone())).await;
         let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
         let has_disk_fault = disk_faults.causes_errors();
+        // It makes no difference here whether the process had started.
         let (Ok(exit) | Err(exit)) = exit;
         match exit {
             Exit::ShutDown => reachable!(lock(&shared.site.marks), LeftGracefully),
@@ -82,7 +83,8 @@ pub(super) async fn run_node(
         }
         let stream_key = process_key(host, *lock(&hardware.started));
         hardware.cut(Cut::Killed, shared.site.seed.stream("halt", stream_key));
-        tokio::time::sleep(Duration::from_millis(rng.between(100, 1000))).await;
+        let restart_delay = Duration::from_millis(rng.between(100, 1000));
+        tokio::time::sleep(restart_delay).await;
     }
     core::future::pending().await
 }
@@ -106,7 +108,7 @@ fn config_of(shared: &Shared, host: u64) -> Config {
     config
 }
 
-/// Runs one process until it ends. Fails if it does not start.
+/// Runs one process, and returns why it has ended: as `Err` if it did not start, and otherwise as `Ok`.
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
     let Installation { hardware, certificate, stop_signal, embedder_history } = installation;
     let id = lock(&shared.roster).id(host);
@@ -151,13 +153,15 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let node = node.map_err(|error| report_exit(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(id);
     if priority > 0 {
-        // A node that has halted already says so below.
+        // This fails only if the node has stopped, which `serve` reports.
         node.set_priority(priority).await.ok();
     }
     let watched = node.watched();
     let stop = Arc::new(Notify::new());
     *lock(&stop_signal) = Arc::downgrade(&stop);
     let renewal = shared.renewals.keep_renewing(holder, node.certificate_reloader().clone(), seed);
+    // An embedder is an application in the process of the node. It needs the key-value store, which `coordinates`
+    // stands for.
     let has_embedder = shared.site.shape.has_embedder && shared.app.coordinates();
     let embedder = has_embedder.then(|| {
         Embedder::new(embedded_actor(&shared, host, seed), node.client().clone(), host, embedder_history)
@@ -173,7 +177,9 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     })
 }
 
-/// Runs the application of a process until its node ends. Returns `None` if it drops the node at `stop_signal`.
+/// Runs the application of a process until its node ends.
+///
+/// At `stop_signal`, it shuts the node down gracefully. If `drops_node`, it drops the node instead, and returns `None`.
 async fn serve(
     node: RaftNode,
     mut embedder: Option<Embedder>,
@@ -222,13 +228,14 @@ fn open_machine(
         Err(error) if database.may_fail => return Err(Exit::Failed(error)),
         Err(error) => return Err(Exit::Refused(error)),
     };
-    // The survivor of a forced recovery has yet to repeat its calls.
     match Contents::of(&machine) {
+        // The survivor of a forced recovery has yet to apply its log again, so its database cannot be checked.
         Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
         Some(contents) => checkers.check_database(&shared.app, node, &contents),
         None => {}
     }
-    let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
+    let is_recording = true;
+    let machine = Recorded::new(machine, is_recording).recording_changes(shared.is_on_disk);
     let machine = machine.with_default_methods(shared.site.shape.has_default_methods);
     machine.update(|condition| condition.is_offloaded = shared.site.shape.offloads);
     Ok(machine)
@@ -248,7 +255,7 @@ async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut lead
         .record_violation(Rule::Invariant, format!("the node on host {host} {symptom} after its end"));
 }
 
-/// Passes the error that has ended a process, or kept it from starting, to the checkers.
+/// Passes the error that has ended a process, or kept it from starting, to the checkers. Returns the kind of exit.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn report_exit(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
     let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;

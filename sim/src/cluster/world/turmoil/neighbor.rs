@@ -14,11 +14,12 @@ use tokio::task::JoinSet;
 use super::renewal::Renewals;
 use crate::cluster::checkers::Rule;
 use crate::cluster::workload::actor::{Actor, Phase, WorkloadEvent};
-use crate::cluster::world::hosts::net::NetworkState;
+use crate::cluster::world::hosts::net::{ANY_PORT, NetworkState};
 use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::identities::{authority, cluster};
 use crate::cluster::world::names::Names;
 
+/// The address of the neighbor on the simulated network.
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// The limits of the nodes. A quarter of each is enough for the other clients.
@@ -59,15 +60,15 @@ impl Neighbor {
                         actor.report(WorkloadEvent::Violated(Rule::Resources, description));
                     }
                 }
-                // Too many requests.
+                // Too many requests, from one client.
                 1 => _ = self.burst(&valid_credentials, 1, &vec![query(1); LIMITS.requests_max]).await,
-                // Too many bytes.
+                // Too many bytes, from four clients.
                 2 => {
                     _ = self
                         .burst(&valid_credentials, 4, &[query(LIMITS.callers_bytes_max / 6), query(1)])
                         .await
                 }
-                // The wrong certificates.
+                // Thirty clients with the wrong certificates.
                 _ => {
                     let reply_count = self
                         .burst(&self.invalid_credentials(&valid_credentials), 30, &[Request::Status])
@@ -82,11 +83,14 @@ impl Neighbor {
         }
     }
 
+    /// Returns credentials for another cluster or from another CA. Most also trust the CA of `valid_credentials`, so
+    /// that it is the node that rejects the handshake.
     fn invalid_credentials(&self, valid_credentials: &Credentials) -> Credentials {
         let mut identity = Identity { caller: Caller::Client, cluster: cluster() };
         let issued = if self.actor.one_in(3) {
             identity.cluster = "other".parse().expect("a valid name");
-            authority(0).issue(identity)
+            let first_authority = 0;
+            authority(first_authority).issue(identity)
         } else {
             Authority::for_simulation("other", Seed::new(2)).and_then(|other| other.issue(identity))
         };
@@ -102,7 +106,7 @@ impl Neighbor {
         let mut calls = JoinSet::new();
         for _ in 0..client_count {
             let seed = Seed::new(self.actor.draw(Stream::draw));
-            let environment = self.network.environment_at(ADDRESS, 0, seed, PauseGate::default());
+            let environment = self.network.environment_at(ADDRESS, ANY_PORT, seed, PauseGate::default());
             let client = Client::open(&environment.expect("a port is free"), credentials, config.clone());
             let client = client.expect("the credentials are well-formed");
             for request in requests.iter().cloned() {

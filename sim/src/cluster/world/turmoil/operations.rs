@@ -127,6 +127,7 @@ impl Run {
         lock(&self.shared.site.node_faults).count_operation(window.fault.kind());
         // This is the worst case: with a new key, the initial member cannot reset the connections that its peers still use.
         *lock(&self.installation(node).certificate) += 1;
+        // It restarts in the next tick, while those connections are still open.
         self.pending_restarts.insert(node, self.now + 1);
     }
 

@@ -28,7 +28,8 @@ pub(super) struct Renewals {
     /// Times of the three steps that replace the authority: all holders trust both authorities, then all get
     /// certificates of the new one, and then none trusts the old one.
     rotation_times: Option<[u64; 3]>,
-    /// Time between two certificates of a holder, each of which lasts twice as long.
+    /// Time between two certificates of a holder, each of which lasts twice as long. `None` if certificates last for
+    /// the whole run.
     renewal_period: Option<u64>,
     lapse: Option<Lapse>,
 }
@@ -42,7 +43,9 @@ struct Lapse {
 
 impl Renewals {
     pub(super) fn of(shape: &Shape) -> Renewals {
-        // Among faults, connections break before and after each step. Without any, each call is checked.
+        // In a run with faults, the rotation happens during the faults, so that connections break before and after each
+        // step. In a graceful run it begins at `faults_until`, from when each call must succeed, and its steps are at
+        // least 2 s apart.
         let start_millis = if shape.trial == Some(Trial::Graceful) { shape.faults_until } else { 0 };
         let step_interval = (shape.faults_until / 4).max(if start_millis > 0 { 2000 } else { 0 });
         // Holders renew their certificates after half of the lifetime.
@@ -88,6 +91,7 @@ impl Renewals {
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
     fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
         let period = self.renewal_period?;
+        // Two periods after the start of the present one.
         let regular_expiry = (now / period + 2) * period;
         if let Some(lapse) = self.lapse
             && now < lapse.renews_at
@@ -121,6 +125,7 @@ impl Renewals {
                 return core::future::pending().await;
             };
             tokio::time::sleep(Duration::from_millis(next_change_at + delay - sim_millis())).await;
+            // During a lapse, the new certificate would have expired already.
             if self.expiry(holder, sim_millis()).is_none_or(|expiry| expiry > sim_millis()) {
                 reloader.renew(&self.credentials(holder)).expect("they are sound");
             }

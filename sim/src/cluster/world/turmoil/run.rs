@@ -37,6 +37,13 @@ use crate::kit::trace::Trace;
 /// Longest time that a power loss waits for the next write, in milliseconds.
 const WRITE_WAIT_MAX: u64 = 200;
 
+/// Delay of [`Run::restart_soon`], in milliseconds.
+const RESTART_DELAY: u64 = 100;
+/// Factor by which a run may exceed its planned duration before turmoil stops it.
+const OVERRUN_FACTOR_MAX: u64 = 10;
+/// Largest number of blocks by which a misdirected write misses its place.
+const MISDIRECTION_BLOCKS_MAX: u64 = 64;
+
 /// Runs a scenario with a tick of one millisecond.
 pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
     let _knobs = scenario.shape.knobs().enter();
@@ -47,6 +54,7 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
 
 /// A scheduled step of the plan of faults.
 struct FaultStep {
+    /// Time of the step, in milliseconds.
     at: u64,
     fault_index: usize,
     kind: StepKind,
@@ -54,6 +62,7 @@ struct FaultStep {
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum StepKind {
+    /// Takes the copy of a disk that the fault will put back.
     CopyDisk,
     Begin,
     End,
@@ -71,8 +80,9 @@ struct PendingCrash {
 pub(super) struct Operation {
     /// Whether the forced recovery has started. It does only if the survivor is a member.
     pub(super) has_recovery_begun: bool,
+    /// The backup that the operator has taken, until it is restored.
     pub(super) backup: Option<OfflineBackup>,
-    /// Index of the fault that replaces the disk of the initial member, until all other nodes have joined.
+    /// Index of the fault that will replace the disk of the initial member as soon as all nodes are voters.
     pub(super) initial_member_fault: Option<usize>,
 }
 
@@ -158,7 +168,7 @@ impl Run {
         let mut sim = turmoil::Builder::new()
             .rng_seed(self.shared.site.seed.stream("turmoil", 0).draw())
             .epoch(UNIX_EPOCH)
-            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 10))
+            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * OVERRUN_FACTOR_MAX))
             .tick_duration(Duration::from_millis(1))
             .build();
         self.add_hosts(&mut sim);
@@ -201,8 +211,8 @@ impl Run {
         for tape in lock(&self.shared.tapes).drain(..) {
             Flights::of(self.shared.site.seed).check(tape, &mut checkers, &mut lock(marks));
         }
-        self.is_linearizability_undecided =
-            checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks)).is_err();
+        let search_result = checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(marks));
+        self.is_linearizability_undecided = search_result.is_err();
         lock(&self.shared.final_states).retain(|node, _| present_nodes.contains(node));
         checkers.compare_states(&lock(&self.shared.final_states));
     }
@@ -298,11 +308,17 @@ impl Run {
                 self.hardware(*node).switch_disk_fault(&window.fault, begins, self.scenario.seed);
             }
             Fault::Misdirection { node } => {
-                let shift_blocks = self.shared.site.seed.stream("misdirection", window.id).between(1, 65);
+                let shift_blocks = self
+                    .shared
+                    .site
+                    .seed
+                    .stream("misdirection", window.id)
+                    .between(1, MISDIRECTION_BLOCKS_MAX + 1);
                 lock(&self.hardware(*node).disk)
                     .change_faults(|faults| faults.misdirects_by = Some(shift_blocks));
             }
-            // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
+            // The rest are operations, or need no action here: the network reads its faults from `network_faults`, and the
+            // disk reads slow syncs from `node_faults`.
             _ => self.begin_operation(sim, fault_index, &window.fault),
         }
     }
@@ -314,6 +330,7 @@ impl Run {
     fn end_fault(&mut self, sim: &mut Sim<'_>, window: &Window) {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
+                // A crash that is still pending never happens, and the node just keeps running.
                 let has_crashed = self.pending_crashes.remove(node).is_none();
                 if has_crashed {
                     sim.bounce(host_name(*node));
@@ -345,8 +362,8 @@ impl Run {
         lock(&self.shared.site.node_faults).count_effect(node, kind);
     }
 
-    /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
-    /// harm, but not for long.
+    /// Cuts the power of each node with a pending crash that is writing, where a power loss does the most harm, or that has
+    /// not written for [`WRITE_WAIT_MAX`].
     fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
         let is_due = |node: u64, waiting_since: u64| {
             lock(&self.hardware(node).disk).is_busy() || self.now >= waiting_since + WRITE_WAIT_MAX
@@ -373,15 +390,16 @@ impl Run {
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
         let interrupted_write = lock(&hardware.disk).cut(cut, &mut rng);
+        // The coverage forgets what it has seen of this process.
         lock(&self.shared.site.marks).started(node);
         hardware.pause_gate.open();
         sim.crash(host_name(node));
         interrupted_write
     }
 
-    /// Schedules the restart of a node's host in 100 ms.
+    /// Schedules the restart of a node's host after [`RESTART_DELAY`].
     pub(super) fn restart_soon(&mut self, node: u64) {
-        self.pending_restarts.insert(node, self.now + 100);
+        self.pending_restarts.insert(node, self.now + RESTART_DELAY);
     }
 
     pub(super) fn hardware(&self, node: u64) -> &Hardware {
@@ -428,7 +446,7 @@ fn fault_steps(faults: &[Window]) -> Vec<FaultStep> {
         fault_steps.push(FaultStep { at: window.begins, fault_index, kind: StepKind::Begin });
         fault_steps.push(FaultStep { at: window.ends, fault_index, kind: StepKind::End });
     }
-    // The last one is the next. Of several at the same time, the one that was planned first comes first.
+    // Steps are popped from the end. The sort is stable, so steps at the same time are popped in the order of the plan.
     fault_steps.reverse();
     fault_steps.sort_by_key(|step| Reverse(step.at));
     fault_steps
