@@ -17,23 +17,23 @@ use crate::kit::runtime::choice::below;
 /// Number of nodes. Their IDs begin at 1.
 pub(super) const NODE_COUNT: u64 = 5;
 
-/// Draws any command. `index` is the index of the last command that was applied.
-pub(super) fn command(rng: &mut Stream, metadata: &Metadata, index: LogIndex) -> Command {
+/// Draws any command. `last_index` is the index of the last command that was applied.
+pub(super) fn command(rng: &mut Stream, metadata: &Metadata, last_index: LogIndex) -> Command {
     let node = random_node(rng);
     let record = metadata.node(node);
     let current_epoch = record.map_or(0, |record| record.epoch.value());
     let epoch = NodeEpoch::new(maybe_stale(rng, current_epoch));
     // The version of the node's record that the command is based on.
-    let seen = record.map_or(index, |record| record.changed);
+    let seen = record.map_or(last_index, |record| record.changed);
     match rng.below(20) {
         0..=2 => Command::RegisterNode(registration(rng, metadata, node)),
-        3..=5 => Command::UnfenceNode { node, epoch, seen, applied: index },
+        3..=5 => Command::UnfenceNode { node, epoch, seen, applied: last_index },
         6 => Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead },
         7 => Command::BeginShutdown { node, epoch, seen },
         8 => Command::SetDraining { node, seen, is_draining: rng.chance(1, 2) },
         9 => Command::SetShare { node, seen, weight: small_number(rng, 3), rack: None },
         10 => Command::DeregisterNode { node, epoch },
-        11 => Command::CreateTopic { spec: spec(rng), assignments: assignments(rng) },
+        11 => Command::CreateTopic { spec: random_spec(rng), assignments: assignments(rng) },
         12..=17 => topic_command(rng, metadata),
         _ => plan_command(rng, metadata),
     }
@@ -112,7 +112,7 @@ fn alteration(
     partition: PartitionId,
     record: &Partition,
 ) -> Alteration {
-    let session_of = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
+    let node_epoch_of = |node: NodeId| metadata.node(node).map(|node| node.epoch).unwrap_or_default();
     let leader = match record.leader {
         Some(leader) if !rng.chance(1, 8) => leader,
         _ => random_node(rng),
@@ -132,10 +132,10 @@ fn alteration(
     Alteration {
         partition,
         leader,
-        node_epoch: session_of(leader),
+        node_epoch: node_epoch_of(leader),
         leader_epoch: record.leader_epoch,
         epoch: record.epoch,
-        in_sync: in_sync.into_iter().map(|node| (node, session_of(node))).collect(),
+        in_sync: in_sync.into_iter().map(|node| (node, node_epoch_of(node))).collect(),
         is_recovered: rng.chance(1, 4),
         voids_earlier: rng.chance(1, 8),
     }
@@ -166,7 +166,7 @@ fn plan_command(rng: &mut Stream, metadata: &Metadata) -> Command {
     Command::SubmitPlan { part: PlanPart::First { last: last_plan }, changes, is_last: rng.chance(3, 4) }
 }
 
-fn spec(rng: &mut Stream) -> TopicSpec {
+fn random_spec(rng: &mut Stream) -> TopicSpec {
     TopicSpec {
         name: format!("topic{}", rng.below(4)),
         replicas: small_number(rng, 4),
@@ -225,8 +225,8 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             2 => alteration.partition.number += 1,
             _ => {
                 let node = random_node(rng);
-                let session_epoch = metadata.node(node).map_or(0, |record| record.epoch.value());
-                alteration.in_sync.push((node, NodeEpoch::new(maybe_stale(rng, session_epoch))));
+                let node_epoch = metadata.node(node).map_or(0, |record| record.epoch.value());
+                alteration.in_sync.push((node, NodeEpoch::new(maybe_stale(rng, node_epoch))));
             }
         },
         Command::SubmitPlan { part, changes, is_last } => {

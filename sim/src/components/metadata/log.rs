@@ -49,7 +49,7 @@ impl Log {
     /// Epochs grow with each change. A replica becomes complete only if its leader says so or a loss is reported, and the
     /// last complete replica is dropped only if it may have lost records (KIP-966).
     fn check_partitions(&self, previous_metadata: &Metadata, command: &Command, deltas: &[Delta]) {
-        let suspect_node = doubted_node(previous_metadata, command);
+        let doubted_replica = doubted_node(previous_metadata, command);
         let is_from_leader = matches!(command, Command::AlterPartition(_) | Command::AlterPartitions(_));
         for (id, new_record) in self.metadata.all_partitions() {
             let Some(old_record) = previous_metadata.partition(id) else { continue };
@@ -69,7 +69,7 @@ impl Log {
                 "an epoch has two leaders",
             );
             let mut previously_complete = complete_replicas(old_record);
-            previously_complete.retain(|node| Some(*node) != suspect_node);
+            previously_complete.retain(|node| Some(*node) != doubted_replica);
             let complete_nodes = complete_replicas(new_record);
             require(
                 previously_complete.is_empty() || !complete_nodes.is_empty(),

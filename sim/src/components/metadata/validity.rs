@@ -133,11 +133,11 @@ fn can_alter(metadata: &Metadata, record: &Partition, alteration: &Alteration) -
     let includes_leader = alteration.in_sync.contains(&(alteration.leader, alteration.node_epoch));
     let may_have_followers = alteration.is_recovered || !record.is_recovering;
     let are_all_admissible = alteration.in_sync.iter().all(|(node, epoch)| {
-        let has_active_session = metadata
+        let is_active_in_epoch = metadata
             .node(*node)
             .is_some_and(|node_record| node_record.epoch == *epoch && node_record.state == NodeState::Active);
         record.replicas.contains(node)
-            && has_active_session
+            && is_active_in_epoch
             && (*node == alteration.leader || may_have_followers)
     });
     is_from_leader && includes_leader && are_all_admissible

@@ -268,27 +268,27 @@ impl World {
             return may_replace && is_valid(&self.log.metadata, command);
         }
         // The plan of an operator may have invalid targets.
-        let is_planned =
+        let is_planned_reassignment =
             self.log.metadata.plan().is_some() && matches!(command, Command::StartReassignment { .. });
-        is_planned || is_valid(&self.log.metadata, command)
+        is_planned_reassignment || is_valid(&self.log.metadata, command)
     }
 
     /// Returns the leader's proposal to add all active replicas to the ISR, or an unclean election if there is no leader.
     fn repair_command(&self, partition: PartitionId, record: &Partition) -> Option<Command> {
         let metadata = &self.log.metadata;
-        let session_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
+        let node_epoch_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
         let mut active_replicas = record.replicas.iter().copied().filter(|node| is_active(metadata, *node));
         let Partition { leader_epoch, epoch, .. } = *record;
         let Some(leader) = record.leader else {
             let candidate = active_replicas.next()?;
             return Some(Command::ElectLeader { partition, epoch, election: Election::Unclean(candidate) });
         };
-        let in_sync: Vec<_> = active_replicas.map(|node| (node, session_of(node))).collect();
+        let in_sync: Vec<_> = active_replicas.map(|node| (node, node_epoch_of(node))).collect();
         let is_change = in_sync.len() > record.in_sync.len() || record.is_recovering;
         is_change.then_some(Command::AlterPartition(Alteration {
             partition,
             leader,
-            node_epoch: session_of(leader),
+            node_epoch: node_epoch_of(leader),
             leader_epoch,
             epoch,
             in_sync,
@@ -343,19 +343,19 @@ impl World {
         for _ in 0..HEALING_TICKS {
             self.tick();
             self.deliver_all();
-            if self.unfinished_work(retired_node).is_none() {
+            if self.describe_unconverged(retired_node).is_none() {
                 break;
             }
         }
         assert_eq!(
-            self.unfinished_work(retired_node),
+            self.describe_unconverged(retired_node),
             None,
             "the cluster did not converge without {retired_node:?}"
         );
     }
 
     /// Describes a node, partition or plan that has not converged.
-    fn unfinished_work(&self, retired_node: Option<NodeId>) -> Option<String> {
+    fn describe_unconverged(&self, retired_node: Option<NodeId>) -> Option<String> {
         let metadata = &self.log.metadata;
         for (node, registration) in &self.processes {
             let is_other_process_registered =

@@ -62,7 +62,7 @@ impl Checker {
 
     /// Forgets what has ended with the process of a node.
     pub(super) fn forget_process(&mut self, node: u64) {
-        self.pending.retain(|(target, _), _| *target != node);
+        self.pending.retain(|(request_node, _), _| *request_node != node);
         self.exports.remove(&node);
     }
 

@@ -71,14 +71,14 @@ pub(super) fn send(world: &mut World, node: u64) {
     let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { random_principal(world) };
     for _ in 0..count {
         let (request, mut expected) = (kind.generate)(world, node);
-        let may_export = request.is_export() && caller.role() == Caller::Node(node_id(1));
-        if needs_operator && caller.role() != Caller::Operator && !may_export {
+        let is_export_by_member = request.is_export() && caller.role() == Caller::Node(node_id(1));
+        if needs_operator && caller.role() != Caller::Operator && !is_export_by_member {
             expected = Expected::Rejection;
         }
-        let produces_output_at_once = request.is_export();
+        let is_export = request.is_export();
         world.submit(node, Sender::new(caller, None), request, expected);
         assert!(
-            !produces_output_at_once || world.processes.node(node).image().is_none(),
+            !is_export || world.processes.node(node).image().is_none(),
             "an image would lose a reply or a job"
         );
     }
@@ -261,9 +261,9 @@ fn change_policy(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 /// Fences or deregisters a node, which may be running.
-fn evict(world: &mut World, target: u64) -> (Request, Expected) {
+fn evict(world: &mut World, receiver: u64) -> (Request, Expected) {
     let node = node_id(world.rng.between(1, NODE_COUNT + 1));
-    let record = world.processes.node(target).metadata().node(node);
+    let record = world.processes.node(receiver).metadata().node(node);
     let (epoch, seen) = record.map(|record| (record.epoch, record.changed)).unwrap_or_default();
     let commands = [
         Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },

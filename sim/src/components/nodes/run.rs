@@ -174,7 +174,7 @@ impl Run<'_> {
             self.world.drain(node);
             if !self.has_outage(node, Outage::Store) {
                 for _ in 0..self.world.backlog(node).tasks.len() {
-                    let fails = self.sample_fault(500);
+                    let fails = self.has_fault_one_in(500);
                     self.world.complete_next(node, fails);
                 }
             }
@@ -191,13 +191,13 @@ impl Run<'_> {
     }
 
     /// Decides at random whether a fault happens now.
-    fn sample_fault(&mut self, one_in: u64) -> bool {
+    fn has_fault_one_in(&mut self, one_in: u64) -> bool {
         self.has_faults && self.world.rng.chance(1, one_in)
     }
 
     fn deliver(&mut self, from: u64, to: u64, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
-        if self.sample_fault(if is_frequent { 20 } else { 3 }) {
+        if self.has_fault_one_in(if is_frequent { 20 } else { 3 }) {
             for variant in forgery::variants(&mut self.world.rng, from, message.clone()) {
                 self.world.processes.handle(to, NodeInput::message(node_id(from), variant.into()));
             }
@@ -211,7 +211,7 @@ impl Run<'_> {
 
     /// Runs a job. With a fault, the driver cannot run it, and may report that twice.
     fn run_job(&mut self, node: u64, job: NodeJob) {
-        if job.uses_state_machine() || !self.sample_fault(5) {
+        if job.uses_state_machine() || !self.has_fault_one_in(5) {
             return self.world.handle_and_drain(node, job.run());
         }
         let Some(failure_report) = job.observe().map(BackgroundJob::failed) else {
@@ -229,11 +229,11 @@ impl Run<'_> {
         for _ in 0..self.replayable_messages.len().min(20) {
             let ReplayableMessage { mut from, mut to, message } =
                 pick(&mut self.world.rng, &self.replayable_messages).clone();
-            let misdirection = self.world.below(4);
+            let misdirection_roll = self.world.below(4);
             let keeps_route =
                 matches!(message, Message::Formation(_) | Message::Forward { .. } | Message::Forwards { .. });
             if !keeps_route {
-                match misdirection {
+                match misdirection_roll {
                     0 => from = NON_MEMBER,
                     1 if from != wrong_node => to = wrong_node,
                     _ => {}

@@ -104,9 +104,9 @@ fn replica_count(node: NodeId, placements: &[Placement]) -> u32 {
     u32::try_from(hosted_placements.count()).expect("few")
 }
 
-fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
+fn check_feasible(plan: &Plan, nodes: &[PlanNode]) {
     let mut move_count = 0;
-    for change in &planned.changes {
+    for change in &plan.changes {
         let distinct_nodes: BTreeSet<NodeId> = change.to.iter().copied().collect();
         assert_eq!(distinct_nodes.len(), change.to.len(), "two replicas on one node: {change:?}");
         for target in &change.to {
@@ -123,8 +123,8 @@ fn check_feasible(planned: &Plan, nodes: &[PlanNode]) {
             }
         }
     }
-    let certificate = &planned.certificate;
-    assert_eq!(certificate.moves, move_count, "{planned:?}");
+    let certificate = &plan.certificate;
+    assert_eq!(certificate.moves, move_count, "{plan:?}");
     assert!(certificate.moves >= certificate.moves_bound, "{certificate:?}");
 }
 

@@ -39,7 +39,7 @@ pub(super) struct Group {
     /// The committed memberships, oldest first.
     pub(super) committed_memberships: Vec<Membership>,
     /// ID of the latest proposal or read round.
-    pub(super) requests: u64,
+    pub(super) last_request_number: u64,
     /// How often timers fire and processes end, from 0 to [`FAULT_LEVEL_MAX`].
     pub(super) fault_level: usize,
     /// Whether messages may be falsified in ways that their receiver cannot detect.
@@ -67,7 +67,7 @@ impl Group {
             leaders: SortedMap::new(),
             committed: SortedMap::new(),
             committed_memberships: vec![membership.clone()],
-            requests: 0,
+            last_request_number: 0,
             has_forged: false,
             verbose: false,
             marks: MarkCounts::default(),
@@ -193,7 +193,7 @@ impl Group {
 
     /// Sends a proposal of a client, mostly to a leader.
     pub(super) fn propose(&mut self, slot: usize) {
-        let prefers_leader = self.requests % 4 != 3;
+        let prefers_leader = self.last_request_number % 4 != 3;
         let slot = match self.members.iter().position(Member::is_leader) {
             Some(leader) if prefers_leader => leader,
             _ => slot,
@@ -205,10 +205,10 @@ impl Group {
 
     /// Makes a unique proposal, to which the member then owes a reply.
     pub(super) fn new_proposal(&mut self, slot: usize) -> Proposal {
-        self.requests += 1;
-        let id = RequestId::new(self.requests);
+        self.last_request_number += 1;
+        let id = RequestId::new(self.last_request_number);
         self.members[slot].requests.insert(id);
-        Proposal { id, command: Bytes::from(self.requests.to_le_bytes().to_vec()) }
+        Proposal { id, command: Bytes::from(self.last_request_number.to_le_bytes().to_vec()) }
     }
 
     /// Ends a process, and starts another one on its disk.

@@ -49,7 +49,7 @@ impl Group {
     }
 
     /// Draws a position that is mostly close to the last index and the term of a member.
-    fn position(&mut self, slot: usize) -> Position {
+    fn random_position(&mut self, slot: usize) -> Position {
         let raft = &self.members[slot].raft;
         self.position_near(Position { index: raft.indexes().last, term: raft.standing().term })
     }
@@ -84,15 +84,15 @@ impl Group {
     }
 
     fn random_body(&mut self, slot: usize) -> Body {
-        let at = self.position(slot);
-        let commit_position = self.position(slot);
+        let at = self.random_position(slot);
+        let commit_position = self.random_position(slot);
         let ballot = Ballot { last: at, commit: commit_position, transfer: self.rng.chance(1, 2) };
         let verdict = Verdict { granted: self.rng.chance(1, 2), commit: commit_position };
         let context = Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, 24])]);
         let commit = commit_position.index;
         match self.below(13) {
             0 => Body::AppendAccepted { index: at.index, commit },
-            1 => Body::AppendRejected { index: self.position(slot).index, hint: at, commit },
+            1 => Body::AppendRejected { index: self.random_position(slot).index, hint: at, commit },
             2 => Body::Vote(ballot),
             3 => Body::PreVote(ballot),
             4 => Body::VoteResponse(verdict),
@@ -113,8 +113,8 @@ impl Group {
     }
 
     fn offer_snapshot(&mut self, slot: usize) {
-        let at = self.position(slot);
-        let term = self.position(slot).term;
+        let at = self.random_position(slot);
+        let term = self.random_position(slot).term;
         let (membership, is_membership_consistent) = random_decoded_membership(&mut self.rng);
         let Member { id, raft, .. } = &self.members[slot];
         let has_valid_position =
@@ -122,8 +122,8 @@ impl Group {
         let has_valid_membership = is_membership_consistent && membership.contains(*id);
         let is_valid = has_valid_membership && has_valid_position && term.value() <= INDEX_AND_TERM_MAX;
         let can_join = is_valid && !membership.is_voter(*id);
-        let verdict = admit_first_snapshot(*id, term, at, &membership);
-        assert_eq!(verdict.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
+        let admission = admit_first_snapshot(*id, term, at, &membership);
+        assert_eq!(admission.is_ok(), can_join, "first snapshot at {at:?} in {term} with {membership:?}");
         let Some(leader) = raft.standing().leader else { return };
         let is_from_current_leader = leader != *id && term == raft.standing().term;
         let is_admissible = is_valid && is_from_current_leader;
@@ -150,8 +150,8 @@ impl Group {
                 (disk.snapshot.membership, is_membership_consistent) =
                     random_decoded_membership(&mut self.rng)
             }
-            1 => disk.hard_state.commit = self.position(slot).index,
-            2 => disk.hard_state.term = self.position(slot).term,
+            1 => disk.hard_state.commit = self.random_position(slot).index,
+            2 => disk.hard_state.term = self.random_position(slot).term,
             _ => {
                 let entry_number = self.below(disk.entries.len() + 1);
                 let at = match disk.entries.get_mut(entry_number) {
@@ -162,7 +162,7 @@ impl Group {
             }
         }
         let fits_hard_state =
-            |end: Position| disk.hard_state.commit <= end.index && end.term <= disk.hard_state.term;
+            |last: Position| disk.hard_state.commit <= last.index && last.term <= disk.hard_state.term;
         let has_valid_log = disk.snapshot.at.index.value() <= INDEX_AND_TERM_MAX
             && last_position(disk.snapshot.at, &disk.entries).is_some_and(fits_hard_state);
         let is_valid = is_membership_consistent && has_valid_log && disk.snapshot.membership.has_known(id);
@@ -183,10 +183,10 @@ fn is_impossible(message: &Message, receiver: &Member) -> bool {
     let was_never_sent = |index: &LogIndex| receiver.is_leader() && *index > last_index;
     match &message.body {
         Body::Append { previous, entries, .. } => {
-            let end = last_position(*previous, entries);
+            let last = last_position(*previous, entries);
             is_half_zero(previous)
                 || entries.iter().any(|entry| is_half_zero(&entry.at))
-                || end.is_none_or(|end| end.term > message.term || end.index.value() > INDEX_AND_TERM_MAX)
+                || last.is_none_or(|last| last.term > message.term || last.index.value() > INDEX_AND_TERM_MAX)
         }
         Body::AppendAccepted { index, commit } => was_never_sent(index.max(commit)),
         Body::AppendRejected { index, hint, .. } => {

@@ -87,9 +87,9 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) 
         .into_iter()
         .filter(|is_set| *is_set)
         .count();
-    let fits_old_voters = if is_outgoing { !is_learner } else { !is_demoted };
+    let is_consistent_with_outgoing = if is_outgoing { !is_learner } else { !is_demoted };
     let has_valid_size = (is_voter || other_voter_count > 0) && other_voter_count < MEMBERS_MAX;
-    let is_consistent = status_count <= 1 && fits_old_voters && has_valid_size;
+    let is_consistent = status_count <= 1 && is_consistent_with_outgoing && has_valid_size;
     (serde_json::from_value(encoded).expect("the fields of a membership"), is_consistent)
 }
 

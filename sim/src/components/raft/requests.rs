@@ -35,10 +35,10 @@ impl Group {
                 self.handle(slot, Input::Propose(proposals));
             }
             8..=12 => {
-                self.requests += 1;
+                self.last_request_number += 1;
                 let applied = self.last_applied();
-                self.members[slot].pending_reads.insert(self.requests, applied);
-                self.handle(slot, Input::ReadIndex(self.requests));
+                self.members[slot].pending_reads.insert(self.last_request_number, applied);
+                self.handle(slot, Input::ReadIndex(self.last_request_number));
             }
             13..=20 => {
                 let id = Some(self.new_proposal(slot).id);
@@ -106,8 +106,8 @@ impl Group {
         let snapshot = sender.disk.snapshot.clone();
         self.drain(slot_of(to));
         let receiver = &mut self.members[slot_of(to)];
-        let verdict = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
-        if verdict.is_ok() {
+        let admission = receiver.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
+        if admission.is_ok() {
             receiver.applied = snapshot.at.index;
             receiver.unapplied_entries.clear();
             self.handle(slot_of(to), Input::Install { from, term, snapshot });
@@ -115,7 +115,7 @@ impl Group {
             self.drain(slot_of(to));
             self.marks.add(Mark::Installed, 1);
         }
-        let has_arrived = matches!(verdict, Ok(()) | Err(Refusal::SnapshotBehind));
+        let has_arrived = matches!(admission, Ok(()) | Err(Refusal::SnapshotBehind));
         self.handle(slot, Input::SnapshotSent { to, arrived: has_arrived });
     }
 

@@ -42,7 +42,7 @@ const NODE_UNDER_TEST: NodeId = NodeId::new(1).expect("it is not zero");
 const PEER: NodeId = NodeId::new(2).expect("it is not zero");
 const STEPS: usize = 600;
 /// The correct wall-clock time at the start of a run.
-const WALL_START: u32 = 1_000_000;
+const WALL_START_SECONDS: u32 = 1_000_000;
 
 marks! {
     Acknowledged "a batch was acknowledged",
@@ -128,8 +128,8 @@ impl World {
             verbose,
             marks: MarkCounts::default(),
             now: Instant::ORIGIN,
-            wall_clock: WallSeconds(WALL_START),
-            wall_clock_max: WallSeconds(WALL_START),
+            wall_clock: WallSeconds(WALL_START_SECONDS),
+            wall_clock_max: WallSeconds(WALL_START_SECONDS),
             metadata: Metadata::default(),
             metadata_index: LogIndex::new(1),
             partition: PartitionId { topic: TopicId::new(0), number: 0 },
@@ -149,7 +149,7 @@ impl World {
 
     fn run(&mut self) {
         self.register(PEER);
-        self.begin_session();
+        self.begin_node_epoch();
         self.create_topic();
         // A busy node handles many inputs before it gets to a partition.
         let settles_one_in = self.pick(&[1, 2, 30]);
@@ -202,7 +202,8 @@ impl World {
 
     /// Sets the system clock to the correct time, to an earlier or a later time, or to zero.
     fn jump_wall_clock(&mut self) {
-        let WallSeconds(true_time) = WallSeconds(WALL_START).plus(self.now.saturating_since(Instant::ORIGIN));
+        let WallSeconds(true_time) =
+            WallSeconds(WALL_START_SECONDS).plus(self.now.saturating_since(Instant::ORIGIN));
         self.wall_clock =
             WallSeconds(self.pick(&[0, true_time - 5000, true_time - 70, true_time, true_time + 5000]));
         self.advance_seconds(0);

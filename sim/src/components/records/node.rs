@@ -99,7 +99,7 @@ impl World {
 
     /// Replaces the process. The old process sees the registration of its successor before it ends.
     pub(super) fn restart(&mut self) {
-        let session = self.register(NODE_UNDER_TEST);
+        let node_epoch = self.register(NODE_UNDER_TEST);
         self.observe();
         assert_eq!(self.replica().leader(), None, "a superseded process takes part");
         self.replicas.abandon();
@@ -114,17 +114,17 @@ impl World {
         self.pending_write = None;
         self.log = self.durable_log.clone();
         self.replicas = Replicas::start(NODE_UNDER_TEST, self.settings, self.disk.stored());
-        self.enter_session(session);
+        self.enter_node_epoch(node_epoch);
     }
 
-    pub(super) fn begin_session(&mut self) {
-        let session = self.register(NODE_UNDER_TEST);
-        self.enter_session(session);
+    pub(super) fn begin_node_epoch(&mut self) {
+        let node_epoch = self.register(NODE_UNDER_TEST);
+        self.enter_node_epoch(node_epoch);
     }
 
-    fn enter_session(&mut self, session: NodeEpoch) {
+    fn enter_node_epoch(&mut self, node_epoch: NodeEpoch) {
         self.replicas.note_cluster(self.has_cluster_id.then(|| ClusterId::new(1)));
-        let hosted_partitions = self.replicas.begin(session, &self.metadata);
+        let hosted_partitions = self.replicas.begin(node_epoch, &self.metadata);
         self.replicas.observe(self.now, &self.metadata, &hosted_partitions);
     }
 
@@ -144,10 +144,10 @@ impl World {
         }))
         .expect("the node is fenced");
         self.unfence(node);
-        self.session(node)
+        self.node_epoch(node)
     }
 
-    pub(super) fn session(&self, node: NodeId) -> NodeEpoch {
+    pub(super) fn node_epoch(&self, node: NodeId) -> NodeEpoch {
         self.metadata.node(node).expect("the node is registered").epoch
     }
 
@@ -216,7 +216,7 @@ impl World {
     pub(super) fn replace_topic(&mut self) {
         self.apply_metadata(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
         if self.rng.chance(1, 2) {
-            self.begin_session();
+            self.begin_node_epoch();
         } else {
             self.observe();
         }

@@ -27,7 +27,7 @@ impl World {
         let leader_epoch = self.replica().view().partition.leader_epoch;
         let known_high_watermark = self.random_offset();
         let knows = (known_high_watermark, self.log.start);
-        let fetch = Fetch { session: self.session(from), leader_epoch, at, last_epoch, knows };
+        let fetch = Fetch { session: self.node_epoch(from), leader_epoch, at, last_epoch, knows };
         self.print_event(&fetch);
         self.replicas.handle_message(self.now, from, Message::Fetch(vec![(self.partition, fetch)]));
     }
@@ -83,13 +83,13 @@ impl World {
         }
         let high_watermark = if self.rng.chance(1, 2) { expected_log.end } else { self.random_offset() };
         let start = if self.rng.chance(1, 8) { self.random_offset() } else { self.log.start };
-        let is_useless = !is_valid && expected_log.end == self.log.end;
-        if is_useless {
+        let is_wholly_rejected = !is_valid && expected_log.end == self.log.end;
+        if is_wholly_rejected {
             self.settle();
         }
         self.respond(Fetched { fetch, answer: Answer::Matches { high_watermark, start } }, batches);
         assert_eq!(self.log.end, expected_log.end, "the follower has not appended exactly the valid batches");
-        if is_useless {
+        if is_wholly_rejected {
             self.replicas.settle(self.now);
             let fetches_again = self
                 .drain()

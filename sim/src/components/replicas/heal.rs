@@ -101,7 +101,7 @@ impl World {
             self.unfence(host);
         }
         for host in 0..self.hosts.len() {
-            self.observe(host, self.views.len() - 1);
+            self.apply_view(host, self.views.len() - 1);
         }
     }
 
@@ -110,7 +110,7 @@ impl World {
         let Some(leader) = record.leader else {
             let has_no_candidate = record.in_sync.is_empty() && record.eligible.is_empty();
             assert!(has_no_candidate, "no leader, though a replica is eligible: {record:?}");
-            assert!(self.has_discarded_copies, "no eligible replica is left: {record:?}");
+            assert!(self.has_discarded_replicas, "no eligible replica is left: {record:?}");
             return;
         };
         let absent_node = self.absent_host.map(|host| self.hosts[host].node);

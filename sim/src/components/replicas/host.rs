@@ -124,7 +124,7 @@ pub(super) struct Host {
     pub(super) boot: u64,
     pub(super) is_up: bool,
     /// Session of the process, if it has registered.
-    pub(super) session: Option<NodeEpoch>,
+    pub(super) node_epoch: Option<NodeEpoch>,
     /// Index of the metadata view that the node has applied.
     pub(super) applied_view: usize,
     pub(super) replica: Option<Replica>,
@@ -144,7 +144,7 @@ pub(super) struct Host {
 /// Everything that decides what the node does next, except the metadata that it has applied.
 impl Hash for Host {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.token, self.is_up, self.session, &self.replica).hash(state);
+        (self.token, self.is_up, self.node_epoch, &self.replica).hash(state);
         (&self.log, &self.synced_log, &self.pending_sync, self.is_dirty, self.stored_high_watermark)
             .hash(state);
     }
@@ -157,7 +157,7 @@ impl Host {
             token: 1,
             boot: 1,
             is_up: true,
-            session: None,
+            node_epoch: None,
             applied_view: 0,
             replica: None,
             log: Log::default(),

@@ -101,15 +101,15 @@ impl Small {
     fn add_host_events(&self, host: usize, events: &mut Vec<Event>) {
         let world = &self.world;
         let remaining = &self.remaining;
-        let node = &world.hosts[host];
+        let state = &world.hosts[host];
         let latest_view = world.views.len() - 1;
-        if node.is_up && node.session.is_some() && node.applied_view < latest_view {
+        if state.is_up && state.node_epoch.is_some() && state.applied_view < latest_view {
             events.push(Event::ApplyMetadata { host, view: latest_view });
-            if node.applied_view + 1 < latest_view {
-                events.push(Event::ApplyMetadata { host, view: node.applied_view + 1 });
+            if state.applied_view + 1 < latest_view {
+                events.push(Event::ApplyMetadata { host, view: state.applied_view + 1 });
             }
         }
-        if let Some(replica) = &node.replica {
+        if let Some(replica) = &state.replica {
             let has_fetch_in_flight = world.wire.iter().any(|packet| match &**packet {
                 Packet::Fetch { from: follower, .. } | Packet::Fetched { to: follower, .. } => {
                     *follower == host
@@ -119,31 +119,31 @@ impl Small {
             if !has_fetch_in_flight && replica.fetch().is_some() {
                 events.push(Event::Fetch(host));
             }
-            if node.is_dirty || node.pending_sync.is_some() {
+            if state.is_dirty || state.pending_sync.is_some() {
                 events.push(Event::Sync(host));
             }
             if remaining.records > 0 && replica.leads().is_some() {
                 events.push(Event::Produce(host));
             }
         }
-        if node.is_up && remaining.crashes > 0 {
+        if state.is_up && remaining.crashes > 0 {
             events.push(Event::Crash { host, completes_sync: false });
-            if node.pending_sync.is_some() {
+            if state.pending_sync.is_some() {
                 events.push(Event::Crash { host, completes_sync: true });
             }
         }
-        if !node.is_up && remaining.disks > 0 {
+        if !state.is_up && remaining.disks > 0 {
             events.push(Event::LoseDisk(host));
         }
-        if node.session.is_none() {
+        if state.node_epoch.is_none() {
             events.push(Event::Restart(host));
         }
-        let Some(record) = world.metadata.node(node.node) else { return };
+        let Some(record) = world.metadata.node(state.node) else { return };
         let is_fenced = record.state == NodeState::Fenced;
         if !is_fenced && remaining.fences > 0 {
             events.push(Event::Fence(host));
         }
-        if is_fenced && node.session == Some(record.epoch) {
+        if is_fenced && state.node_epoch == Some(record.epoch) {
             events.push(Event::Unfence(host));
         }
     }
@@ -193,7 +193,7 @@ impl SmallWorld for Small {
                 world.deliver(packet.into_inner());
             }
             Event::Sync(host) => world.sync(host),
-            Event::ApplyMetadata { host, view } => world.observe(host, view),
+            Event::ApplyMetadata { host, view } => world.apply_view(host, view),
             Event::Crash { host, completes_sync } => {
                 remaining.crashes -= 1;
                 world.crash_with(host, completes_sync);
@@ -227,7 +227,7 @@ impl SmallWorld for Small {
         (self.remaining, world.now, world.partition_record()).hash(&mut hasher);
         for host in &world.hosts {
             host.hash(&mut hasher);
-            if host.session.is_some() {
+            if host.node_epoch.is_some() {
                 world.views[host.applied_view..].hash(&mut hasher);
             }
             let record = world.metadata.node(host.node);

@@ -204,22 +204,22 @@ impl World {
 
     /// Starts a sync of a disk, or completes the one in progress.
     pub(super) fn sync(&mut self, host: usize) {
-        let node = &mut *self.hosts[host];
-        let Some(replica) = &mut node.replica else { return };
-        match node.pending_sync.take() {
+        let state = &mut *self.hosts[host];
+        let Some(replica) = &mut state.replica else { return };
+        match state.pending_sync.take() {
             Some(PendingSync { mark, log, high_watermark }) => {
-                node.synced_log = log;
-                node.stored_high_watermark = high_watermark;
+                state.synced_log = log;
+                state.stored_high_watermark = high_watermark;
                 replica.written(mark);
-                let synced_end = node.synced_log.end();
-                let node_id = node.node;
+                let synced_end = state.synced_log.end();
+                let node_id = state.node;
                 self.print_event(|| format!("  node {node_id} has synced up to {synced_end}"));
             }
-            None if node.is_dirty => {
+            None if state.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
-                node.pending_sync =
-                    Some(PendingSync { mark: replica.mark(), log: node.log.clone(), high_watermark });
-                node.is_dirty = false;
+                state.pending_sync =
+                    Some(PendingSync { mark: replica.mark(), log: state.log.clone(), high_watermark });
+                state.is_dirty = false;
             }
             None => {}
         }
@@ -229,13 +229,13 @@ impl World {
     /// Lets a node apply newer metadata, perhaps with some changes skipped.
     fn apply_metadata(&mut self, host: usize) {
         let unapplied_count = self.views.len() - 1 - self.hosts[host].applied_view;
-        if unapplied_count == 0 || self.hosts[host].session.is_none() {
+        if unapplied_count == 0 || self.hosts[host].node_epoch.is_none() {
             return;
         }
         let applied_count = 1 + below(&mut self.rng, unapplied_count);
         self.marks.add(Mark::ViewsSkipped, u64::from(applied_count > 1));
         let view_index = self.hosts[host].applied_view + applied_count;
-        self.observe(host, view_index);
+        self.apply_view(host, view_index);
     }
 
     /// Advances the clock, and handles the timers that are due.
@@ -319,7 +319,7 @@ impl World {
         if self.elect(Election::Unclean(self.hosts[host].node)) {
             self.marks.add(Mark::ElectedUnclean, 1);
             self.last_unclean_epoch = self.partition_record().leader_epoch;
-            self.has_discarded_copies = true;
+            self.has_discarded_replicas = true;
             self.committed.clear();
             self.acknowledged.clear();
         }
@@ -335,7 +335,7 @@ impl World {
             if self.commit_metadata(Command::CancelReassignment { partition, epoch }).is_ok() {
                 self.marks.add(Mark::Cancelled, 1);
                 if is_below_min_isr {
-                    self.has_discarded_copies = true;
+                    self.has_discarded_replicas = true;
                 }
             }
             return;
@@ -343,14 +343,15 @@ impl World {
         if !self.rng.chance(2, 5) {
             return;
         }
-        let mut target: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
+        let mut target_replicas: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         // A partial Fisher-Yates shuffle.
         for position in 0..usize::from(REPLICATION_FACTOR) {
-            let other = position + below(&mut self.rng, target.len() - position);
-            target.swap(position, other);
+            let other = position + below(&mut self.rng, target_replicas.len() - position);
+            target_replicas.swap(position, other);
         }
-        target.truncate(REPLICATION_FACTOR.into());
-        let result = self.commit_metadata(Command::StartReassignment { partition, epoch, target });
+        target_replicas.truncate(REPLICATION_FACTOR.into());
+        let result =
+            self.commit_metadata(Command::StartReassignment { partition, epoch, target: target_replicas });
         self.marks.add(Mark::Reassigned, u64::from(result.is_ok()));
     }
 

@@ -93,7 +93,7 @@ pub(super) struct World {
     pub(super) pending_produces: SortedMap<RequestId, PendingProduce>,
     /// Whether there was an unclean election, or a reassignment was cancelled while too few replicas were in sync. Both
     /// discard complete replicas, so fewer disks may be lost than the topic promises.
-    pub(super) has_discarded_copies: bool,
+    pub(super) has_discarded_replicas: bool,
     /// Records that retention has deleted from any log.
     pub(super) deleted_records: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
@@ -133,7 +133,7 @@ impl World {
             spares_leader,
             elects_uncleanly,
             trace: seed,
-            ..World::of(NODE_COUNT, rng, min_in_sync, disk_losses_left)
+            ..World::with_nodes(NODE_COUNT, rng, min_in_sync, disk_losses_left)
         }
     }
 
@@ -144,7 +144,7 @@ impl World {
         World {
             verbose,
             is_fault_free: true,
-            ..World::of(NODE_COUNT, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
+            ..World::with_nodes(NODE_COUNT, rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
         }
     }
 
@@ -153,11 +153,11 @@ impl World {
         let rng = Seed::new(0).stream("replicas", 0);
         World {
             is_fault_free: true,
-            ..World::of(REPLICATION_FACTOR.into(), rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
+            ..World::with_nodes(REPLICATION_FACTOR.into(), rng, SCRIPTED_MIN_IN_SYNC, SCRIPTED_DISK_LOSSES)
         }
     }
 
-    fn of(node_count: u64, rng: Stream, min_in_sync: u16, disk_losses_left: u64) -> World {
+    fn with_nodes(node_count: u64, rng: Stream, min_in_sync: u16, disk_losses_left: u64) -> World {
         let mut world = World {
             rng,
             now: Instant::ORIGIN,
@@ -171,7 +171,7 @@ impl World {
             committed: SortedMap::new(),
             leaders: SortedMap::new(),
             pending_produces: SortedMap::new(),
-            has_discarded_copies: false,
+            has_discarded_replicas: false,
             deleted_records: BTreeSet::new(),
             elects_uncleanly: false,
             last_unclean_epoch: LeaderEpoch::default(),
@@ -204,7 +204,7 @@ impl World {
         world.partition.topic = topic;
         world.record_view();
         for host in 0..world.hosts.len() {
-            world.observe(host, 0);
+            world.apply_view(host, 0);
         }
         world
     }
@@ -261,19 +261,19 @@ impl World {
     }
 
     /// Lets a node apply another view of the metadata.
-    pub(super) fn observe(&mut self, host: usize, view_index: usize) {
+    pub(super) fn apply_view(&mut self, host: usize, view_index: usize) {
         let view = View::clone(&self.views[view_index]);
         let now = self.now;
         self.print_event(|| format!("  node {} sees view {view_index}", self.hosts[host].node));
-        let node = &mut *self.hosts[host];
-        node.applied_view = view_index;
-        let Some(session) = node.session else { return };
-        if let Some(replica) = &mut node.replica {
+        let state = &mut *self.hosts[host];
+        state.applied_view = view_index;
+        let Some(node_epoch) = state.node_epoch else { return };
+        if let Some(replica) = &mut state.replica {
             replica.observe(now, view);
-        } else if view.partition.replicas.contains(&node.node) {
-            let node_session = (node.node, session);
-            let replica = Replica::start(node_session, self.partition, SETTINGS, node.stored(), view, now);
-            node.replica = Some(replica);
+        } else if view.partition.replicas.contains(&state.node) {
+            let node_and_epoch = (state.node, node_epoch);
+            let replica = Replica::start(node_and_epoch, self.partition, SETTINGS, state.stored(), view, now);
+            state.replica = Some(replica);
         }
         self.drain(host);
     }
@@ -283,33 +283,33 @@ impl World {
         while let Some(effect) = self.hosts[host].replica.as_mut().and_then(Replica::poll) {
             self.mix_into_trace(to_u64(host));
             self.print_event(|| format!("  node {} wants {effect:?}", self.hosts[host].node));
-            let node = &mut *self.hosts[host];
+            let state = &mut *self.hosts[host];
             match effect {
                 Effect::Append(batch) => {
                     self.trace ^= batch.end().value() << 8;
-                    node.log.append(&batch);
-                    node.is_dirty = true;
+                    state.log.append(&batch);
+                    state.is_dirty = true;
                 }
                 Effect::Truncate(end) => {
-                    node.log.truncate(end.value());
-                    node.is_dirty = true;
+                    state.log.truncate(end.value());
+                    state.is_dirty = true;
                 }
                 Effect::Trim(start) => {
                     self.marks.add(Mark::Trimmed, 1);
-                    node.log.trim(start.value());
-                    node.is_dirty = true;
+                    state.log.trim(start.value());
+                    state.is_dirty = true;
                 }
                 Effect::Restart(start) => {
-                    node.log.records.clear();
-                    node.log.start = start.value();
-                    node.is_dirty = true;
+                    state.log.records.clear();
+                    state.log.start = start.value();
+                    state.is_dirty = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
                 Effect::Reply { request: request_id, result } => self.check_reply(request_id, result),
                 Effect::Committed(end) => self.record_committed(host, end.value()),
                 Effect::Removed(_) => {
-                    node.replica = None;
-                    node.delete_log();
+                    state.replica = None;
+                    state.delete_log();
                 }
             }
         }
@@ -348,7 +348,7 @@ impl World {
     /// Registers the process of a host. The cluster must fence its earlier process first.
     pub(super) fn register(&mut self, host: usize) {
         let node = self.hosts[host].node;
-        if self.hosts[host].session.is_some() || !self.hosts[host].is_up {
+        if self.hosts[host].node_epoch.is_some() || !self.hosts[host].is_up {
             return;
         }
         self.fence(host, FenceReason::Restarted);
@@ -362,10 +362,10 @@ impl World {
             )
         };
         let outcome = self.commit_metadata(Command::RegisterNode(registration));
-        let Ok(Outcome::Registered(session)) = outcome else { panic!("not registered: {outcome:?}") };
-        self.hosts[host].session = Some(session);
+        let Ok(Outcome::Registered(node_epoch)) = outcome else { panic!("not registered: {outcome:?}") };
+        self.hosts[host].node_epoch = Some(node_epoch);
         if !self.views.is_empty() {
-            self.observe(host, self.views.len() - 1);
+            self.apply_view(host, self.views.len() - 1);
         }
     }
 
@@ -379,12 +379,12 @@ impl World {
 
     pub(super) fn unfence(&mut self, host: usize) {
         let node = self.hosts[host].node;
-        let session = self.hosts[host].session;
+        let node_epoch = self.hosts[host].node_epoch;
         let Some(record) = self.metadata.node(node) else { return };
         let epoch = record.epoch;
         let seen = record.changed;
         let state = record.state;
-        if session == Some(epoch) && state == NodeState::Fenced {
+        if node_epoch == Some(epoch) && state == NodeState::Fenced {
             let _ = self.commit_metadata(Command::UnfenceNode {
                 node,
                 epoch,
@@ -401,17 +401,17 @@ impl World {
     }
 
     pub(super) fn crash_with(&mut self, host: usize, completes_sync: bool) {
-        let node = &mut *self.hosts[host];
-        let pending_sync = node.pending_sync.take();
+        let state = &mut *self.hosts[host];
+        let pending_sync = state.pending_sync.take();
         if completes_sync && let Some(sync) = pending_sync {
-            node.synced_log = sync.log;
-            node.stored_high_watermark = sync.high_watermark;
+            state.synced_log = sync.log;
+            state.stored_high_watermark = sync.high_watermark;
         }
-        node.log = node.synced_log.clone();
-        node.is_up = false;
-        node.session = None;
-        node.replica = None;
-        node.is_dirty = false;
+        state.log = state.synced_log.clone();
+        state.is_up = false;
+        state.node_epoch = None;
+        state.replica = None;
+        state.is_dirty = false;
         self.pending_produces.retain(|_, produce| produce.host != host);
         self.marks.add(Mark::Crashed, 1);
         self.print_event(|| format!("  node {} crashes", self.hosts[host].node));
@@ -426,15 +426,15 @@ impl World {
 
     /// Replaces a disk with one that has only the records before the offset `end`.
     pub(super) fn replace_disk(&mut self, host: usize, end: u64) {
-        let node = &mut *self.hosts[host];
-        node.log.truncate(end);
-        if end < node.log.start {
-            node.log.start = 0;
-            node.log.records.clear();
+        let state = &mut *self.hosts[host];
+        state.log.truncate(end);
+        if end < state.log.start {
+            state.log.start = 0;
+            state.log.records.clear();
         }
-        node.synced_log = node.log.clone();
-        node.stored_high_watermark = 0;
-        node.token += 1;
+        state.synced_log = state.log.clone();
+        state.stored_high_watermark = 0;
+        state.token += 1;
         self.marks.add(Mark::DiskLost, 1);
         self.print_event(|| format!("  node {} has another disk, with {end} records", self.hosts[host].node));
     }

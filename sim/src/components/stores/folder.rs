@@ -34,7 +34,7 @@ pub(super) struct TurnFolder {
     pub(super) folder: SimFolder,
     pub(super) turns: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
-    pub(super) counts: Arc<CallStats>,
+    pub(super) stats: Arc<CallStats>,
     pub(super) verbose: bool,
 }
 
@@ -66,8 +66,8 @@ impl TurnFolder {
 
     /// Counts a call, and ends the process if it is time.
     fn count_call(&self, call: &str) {
-        let hash = xxh3_64_with_seed(call.as_bytes(), self.counts.trace.load(Ordering::Relaxed));
-        self.counts.trace.store(hash, Ordering::Relaxed);
+        let hash = xxh3_64_with_seed(call.as_bytes(), self.stats.trace.load(Ordering::Relaxed));
+        self.stats.trace.store(hash, Ordering::Relaxed);
         if self.verbose {
             println!("{call}");
         }
@@ -93,7 +93,7 @@ impl TurnFolder {
 
     fn track_sync_failure(&self, sync_result: io::Result<()>) -> io::Result<()> {
         if sync_result.is_err() && !self.has_ended() {
-            self.counts.failed_syncs.fetch_add(1, Ordering::Relaxed);
+            self.stats.failed_syncs.fetch_add(1, Ordering::Relaxed);
         }
         sync_result
     }
@@ -145,19 +145,19 @@ impl Folder for TurnFolder {
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        self.counts.started_jobs.fetch_add(1, Ordering::Relaxed);
-        self.counts.running_jobs.fetch_add(1, Ordering::Relaxed);
-        let counts = Arc::clone(&self.counts);
+        self.stats.started_jobs.fetch_add(1, Ordering::Relaxed);
+        self.stats.running_jobs.fetch_add(1, Ordering::Relaxed);
+        let stats = Arc::clone(&self.stats);
         self.turns.start(move || {
             job();
-            counts.running_jobs.fetch_sub(1, Ordering::Relaxed);
+            stats.running_jobs.fetch_sub(1, Ordering::Relaxed);
         });
     }
 
     fn wait_for_jobs(&self) {
-        if self.counts.running_jobs.load(Ordering::Relaxed) > 0 {
-            self.counts.job_waits.fetch_add(1, Ordering::Relaxed);
-            self.turns.wait_until(|| self.counts.running_jobs.load(Ordering::Relaxed) == 0);
+        if self.stats.running_jobs.load(Ordering::Relaxed) > 0 {
+            self.stats.job_waits.fetch_add(1, Ordering::Relaxed);
+            self.turns.wait_until(|| self.stats.running_jobs.load(Ordering::Relaxed) == 0);
         }
     }
 

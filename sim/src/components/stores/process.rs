@@ -33,7 +33,7 @@ pub(super) struct Processes {
     model: Life,
     /// The batch that the last process had not finished.
     unacknowledged_step: Option<Step>,
-    counts: Arc<CallStats>,
+    stats: Arc<CallStats>,
     verbose: bool,
     pub(super) marks: components::MarkCounts,
 }
@@ -68,14 +68,14 @@ impl Processes {
             disk: SimFolder::default(),
             model: Life::of(seed.stream("operations", 0)),
             unacknowledged_step: None,
-            counts: Arc::default(),
+            stats: Arc::default(),
             verbose,
             marks: components::MarkCounts::default(),
         }
     }
 
     pub(super) fn trace(&self) -> u64 {
-        self.counts.trace.load(Ordering::Relaxed)
+        self.stats.trace.load(Ordering::Relaxed)
     }
 
     /// Runs all processes. Returns the broken rule, if any.
@@ -84,9 +84,9 @@ impl Processes {
             let folder = self.start(process_number);
             self.run_process(process_number, &folder)?;
         }
-        self.marks.add(Mark::MadeInAdvance, self.counts.started_jobs.load(Ordering::Relaxed));
-        self.marks.add(Mark::WaitedForAFile, self.counts.job_waits.load(Ordering::Relaxed));
-        self.marks.add(Mark::FailedSyncs, self.counts.failed_syncs.load(Ordering::Relaxed));
+        self.marks.add(Mark::MadeInAdvance, self.stats.started_jobs.load(Ordering::Relaxed));
+        self.marks.add(Mark::WaitedForAFile, self.stats.job_waits.load(Ordering::Relaxed));
+        self.marks.add(Mark::FailedSyncs, self.stats.failed_syncs.load(Ordering::Relaxed));
         Ok(())
     }
 
@@ -105,20 +105,20 @@ impl Processes {
             folder: self.disk.attach(),
             turns: Turns::new(self.seed.stream("turns", process_number)),
             faults: Arc::new(Mutex::new(faults)),
-            counts: Arc::clone(&self.counts),
+            stats: Arc::clone(&self.stats),
             verbose: self.verbose,
         }
     }
 
     /// Runs a process until all of its threads have ended.
     fn run_process(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), String> {
-        let failed_syncs_before = self.counts.failed_syncs.load(Ordering::Relaxed);
+        let failed_syncs_before = self.stats.failed_syncs.load(Ordering::Relaxed);
         match self.open_and_operate(process_number, folder) {
             Err(ProcessError::Violation(violation)) => {
                 return Err(format!("process {process_number}: {violation}"));
             }
             Err(ProcessError::Store(error)) if !folder.has_ended() => {
-                if self.counts.failed_syncs.load(Ordering::Relaxed) == failed_syncs_before {
+                if self.stats.failed_syncs.load(Ordering::Relaxed) == failed_syncs_before {
                     return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
                 folder.folder.cut(Cut::Killed, &mut self.rng);
@@ -151,7 +151,7 @@ impl Processes {
         self.marks.add(Mark::EndedDuringASave, u64::from(result.is_err() && pending_save.is_some()));
         if result.is_err() {
             self.marks
-                .add(Mark::EndedDuringTheCreationOfAFile, self.counts.running_jobs.load(Ordering::Relaxed));
+                .add(Mark::EndedDuringTheCreationOfAFile, self.stats.running_jobs.load(Ordering::Relaxed));
             if !folder.has_ended() {
                 // The process halts, and the other threads end with it.
                 folder.folder.cut(Cut::Killed, &mut self.rng);
@@ -176,7 +176,7 @@ impl Processes {
             self.marks.add(Mark::Lost, u64::from(unacknowledged_step.is_some()));
         }
         if recovered != self.model.durable {
-            return Err(ProcessError::Violation(difference(&recovered, &self.model.durable)));
+            return Err(ProcessError::Violation(describe_difference(&recovered, &self.model.durable)));
         }
         self.model.try_records(store)?;
         Ok(())
@@ -184,7 +184,7 @@ impl Processes {
 
     fn run_operations(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         for _ in 0..self.rng.between(20, 120) {
-            self.take_saved(process)?;
+            self.finish_save(process)?;
             match self.model.step() {
                 Step::Save(_) => self.start_save(process),
                 Step::Write(batch) => self.write(process, batch)?,
@@ -200,7 +200,7 @@ impl Processes {
         if let Some(pending_save) = &process.pending_save {
             process.folder.turns.wait_until(|| lock(&pending_save.outcome).is_some());
         }
-        self.take_saved(process)
+        self.finish_save(process)
     }
 
     fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), ProcessError> {
@@ -233,7 +233,7 @@ impl Processes {
     }
 
     /// If the save has finished, tells the node that its snapshot is saved. The next batch refers to that snapshot.
-    fn take_saved(&mut self, process: &mut Process) -> Result<(), ProcessError> {
+    fn finish_save(&mut self, process: &mut Process) -> Result<(), ProcessError> {
         let Some(pending_save) = process.pending_save.take() else { return Ok(()) };
         let Some(SaveOutcome { result, saver }) = lock(&pending_save.outcome).take() else {
             process.pending_save = Some(pending_save);
@@ -251,22 +251,25 @@ impl Processes {
 }
 
 /// Describes the first part in which a store differs from what it should hold.
-fn difference(recovered: &Durable, expected: &Durable) -> String {
-    let snapshot = |durable: &Durable| {
-        durable
-            .snapshot
-            .as_ref()
-            .map(|snapshot| (snapshot.at, snapshot.state.len(), xxh3_64(&snapshot.state)))
+fn describe_difference(recovered: &Durable, expected: &Durable) -> String {
+    let snapshot_summary = |durable: &Durable| {
+        durable.snapshot.as_ref().map(|snapshot_summary| {
+            (snapshot_summary.at, snapshot_summary.state.len(), xxh3_64(&snapshot_summary.state))
+        })
     };
-    let entries = |durable: &Durable| {
+    let log_summary = |durable: &Durable| {
         let first = durable.entries.first();
         let last = durable.entries.last();
         (first.map(|entry| entry.at), last.map(|entry| entry.at), durable.entries.len())
     };
     let parts = [
         ("boot number", format!("{:?}", recovered.boot), format!("{:?}", expected.boot)),
-        ("snapshot", format!("{:?}", snapshot(recovered)), format!("{:?}", snapshot(expected))),
-        ("log", format!("{:?}", entries(recovered)), format!("{:?}", entries(expected))),
+        (
+            "snapshot",
+            format!("{:?}", snapshot_summary(recovered)),
+            format!("{:?}", snapshot_summary(expected)),
+        ),
+        ("log", format!("{:?}", log_summary(recovered)), format!("{:?}", log_summary(expected))),
         ("vote", format!("{:?}", recovered.hard_state), format!("{:?}", expected.hard_state)),
         ("logs of the partitions", format!("{:?}", recovered.logs), format!("{:?}", expected.logs)),
     ];

@@ -23,7 +23,7 @@ use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 use rivven_cluster::time::Instant;
 
 use super::theory::{agrees_on_membership, agrees_without_suspects};
-use super::world::{NARRATES, SEED_MEMBERS, Setting, World, id_of, is_death, slot_of};
+use super::world::{SEED_MEMBERS, Setting, VERBOSE, World, id_of, is_death, slot_of};
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
 use crate::kit::runtime::choice::below;
@@ -45,16 +45,16 @@ const TAPE_FAULTS_MAX: usize = 10;
 /// Runs one seed.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    NARRATES.set(verbose);
+    VERBOSE.set(verbose);
     let mut trace = 0;
     let violation = catch_violation(|| match seed % 8 {
         0 => run_with_partition(seed, &mut trace),
         4 => run_with_clone(seed, &mut trace),
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
-    let mut extra_trace = 0;
-    let violation = violation.or_else(|| catch_violation(|| run_second_world(seed, &mut extra_trace)));
-    Outcome { trace: trace ^ extra_trace, violation, ..Outcome::default() }
+    let mut second_world_trace = 0;
+    let violation = violation.or_else(|| catch_violation(|| run_second_world(seed, &mut second_world_trace)));
+    Outcome { trace: trace ^ second_world_trace, violation, ..Outcome::default() }
 }
 
 /// Runs the second world of a seed, if it has one.
@@ -90,7 +90,7 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
     let mut rng = Seed::new(seed).stream("chaos", 0).behind(tape);
     let violation = catch_violation(|| {
         let member_count = rng.between(3, 7);
-        let mut world = start(member_count, &mut rng, seed);
+        let mut world = start_world(member_count, &mut rng, seed);
         for _ in 0..TAPE_FAULTS_MAX {
             world.run_for(Duration::from_millis(10 * rng.between(5, 255)));
             if rng.tape_left() == 0 {
@@ -99,7 +99,7 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
             inject_fault(&mut world, &mut rng);
         }
         trace = world.trace();
-        if seed % 16 == 15 { heal_and_check(world, &mut trace) } else { find_false_alarm(&world) }
+        if seed % 16 == 15 { heal_and_check(world, &mut trace) } else { find_false_conflict_report(&world) }
     });
     Outcome { trace, violation, ..Outcome::default() }
 }
@@ -114,7 +114,7 @@ fn catch_violation(run_world: impl FnOnce() -> Option<String>) -> Option<String>
 
 fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
     let member_count = rng.between(3, 12);
-    let mut world = start(member_count, &mut rng, seed);
+    let mut world = start_world(member_count, &mut rng, seed);
     while world.now() < Instant::ORIGIN + FAULT_DURATION {
         world.run_for(Duration::from_millis(rng.between(50, 4000)));
         inject_fault(&mut world, &mut rng);
@@ -123,7 +123,7 @@ fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String
     heal_and_check(world, trace)
 }
 
-fn start(member_count: u64, rng: &mut Stream, seed: u64) -> World {
+fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
     let setting = Setting {
         is_warm: rng.chance(1, 2),
         loss_ppm: if rng.chance(1, 2) { rng.below(300_000) } else { 0 },
@@ -141,15 +141,15 @@ fn heal_and_check(mut world: World, trace: &mut u64) -> Option<String> {
     end_faults(&mut world);
     let elapsed = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
     *trace = world.trace();
-    if let Some(violation) = find_false_alarm(&world) {
+    if let Some(violation) = find_false_conflict_report(&world) {
         return Some(violation);
     }
     elapsed.is_none().then(|| describe_disagreement(&world))
 }
 
 /// Describes the first report of a duplicate ID, unless a corrupted datagram may have caused it.
-fn find_false_alarm(world: &World) -> Option<String> {
-    if world.has_corrupted() {
+fn find_false_conflict_report(world: &World) -> Option<String> {
+    if world.has_corrupted_datagram() {
         return None;
     }
     let report = world.reported_events.first()?;
@@ -285,7 +285,7 @@ fn end_faults(world: &mut World) {
 }
 
 fn all_agree(world: &World) -> bool {
-    if !world.has_corrupted() {
+    if !world.has_corrupted_datagram() {
         return agrees_on_membership(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
     // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.

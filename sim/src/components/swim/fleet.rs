@@ -38,9 +38,11 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
     let name: PeerName = "service:7946".parse().expect("a name");
     let mut seeds = vec![name.clone()];
     // Up to two further seeds are the addresses of hosts that do not exist.
-    let further_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
-    let further_slots = [99, 98].into_iter().take(further_count);
-    seeds.extend(further_slots.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
+    let dead_seed_count = [0, 0, 1, 2, 2][between(&mut rng, 0, 5)];
+    let dead_seed_slots = [99, 98].into_iter().take(dead_seed_count);
+    seeds.extend(
+        dead_seed_slots.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")),
+    );
     // The members use IPv4, so they cannot dial these addresses.
     let ipv6_address_count = rng.below(2) * 10;
     let undialable_addresses =
@@ -194,14 +196,14 @@ struct MetadataView {
 fn find_older_value(world: &World, last_reads: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slot_count() {
-            let value = swim.metadata(id_of(owner)).first().copied();
+            let round = swim.metadata(id_of(owner)).first().copied();
             let view = MetadataView { reader, reader_boot: swim.record().boot, owner };
-            let previous_value = last_reads.insert(view, value).flatten();
+            let previous_round = last_reads.insert(view, round).flatten();
             // An answer of a restarted owner can overtake the last records of its previous process.
             let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
-            if value < previous_value && (value.is_none() || !has_restarted) {
+            if round < previous_round && (round.is_none() || !has_restarted) {
                 return Some(format!(
-                    "member {reader} read {previous_value:?} and then {value:?} of member {owner}"
+                    "member {reader} read {previous_round:?} and then {round:?} of member {owner}"
                 ));
             }
         }

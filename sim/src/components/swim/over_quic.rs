@@ -156,7 +156,8 @@ impl World {
         let credentials = self.config(1, self.is_ipv6).credentials;
         let config = SwimConfig { credentials, ..self.config(MISCONFIGURED_MEMBER + 1, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
-        let (clone_events, original_events) = tokio::join!(events(&clone), events(&self.members[&1].node));
+        let (clone_events, original_events) =
+            tokio::join!(collect_events(&clone), collect_events(&self.members[&1].node));
         let is_reported = [clone_events, original_events].concat().contains(&Event::IdConflict(clone.id()));
         // The two processes can learn of each other only through a third member.
         assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
@@ -187,8 +188,9 @@ impl World {
                 expected_failure = Some(DialFailure::OtherCluster);
             }
             _ => {
-                let seed = self.members[&1].node.address().to_string().parse().expect("an address is a name");
-                config = SwimConfig { known_peers: vec![seed], ..other_family_config };
+                let peer_name =
+                    self.members[&1].node.address().to_string().parse().expect("an address is a name");
+                config = SwimConfig { known_peers: vec![peer_name], ..other_family_config };
                 expected_failure = Some(DialFailure::AddressFamily);
             }
         }
@@ -202,14 +204,14 @@ impl World {
         let is_expected =
             |event| matches!(event, Event::DialFailed(_, failure) if Some(failure) == expected_failure);
         assert!(
-            events(&misconfigured_member).await.into_iter().any(is_expected),
+            collect_events(&misconfigured_member).await.into_iter().any(is_expected),
             "a misconfigured member does not report {expected_failure:?}"
         );
     }
 }
 
 /// Collects the events of a member for a while.
-async fn events(member: &SwimNode) -> Vec<Event> {
+async fn collect_events(member: &SwimNode) -> Vec<Event> {
     let mut events = member.events();
     sleep(AGREEMENT_TIMEOUT).await;
     core::iter::from_fn(|| events.try_recv().ok()).collect()

@@ -130,7 +130,7 @@ impl Hash for Slot {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.boot, self.now, self.highest_epoch, self.left_epoch).hash(state);
         let Some(swim) = &self.swim else { return };
-        let ranked_table = table(swim).map(|claim| claim.map(|(epoch, state)| (epoch, rank(state))));
+        let ranked_table = claims_of(swim).map(|claim| claim.map(|(epoch, state)| (epoch, rank(state))));
         (ranked_table, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
     }
 }
@@ -148,7 +148,7 @@ impl Small {
     #[must_use]
     pub fn new(budget: Budget) -> Small {
         let new_slot = |member| {
-            let swim = start(member, 1, Instant::ORIGIN);
+            let swim = start_member(member, 1, Instant::ORIGIN);
             let highest_epoch = swim.record().epoch;
             Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, highest_epoch, left_epoch: None }
         };
@@ -178,11 +178,11 @@ impl Small {
     }
 
     /// Passes an input or a timeout to a member, sends its outputs, and checks how its table changed.
-    fn step(&mut self, member: usize, input: impl FnOnce(&mut Swim, Instant)) {
+    fn step(&mut self, member: usize, apply_input: impl FnOnce(&mut Swim, Instant)) {
         let slot = &mut *self.slots[member];
         let Some(swim) = &mut slot.swim else { return };
-        let table_before = table(swim);
-        input(swim, slot.now);
+        let table_before = claims_of(swim);
+        apply_input(swim, slot.now);
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
             let (to, body) = match output {
@@ -202,7 +202,7 @@ impl Small {
         self.wire.sort_by_key(Shared::fingerprint);
         self.wire.truncate(WIRE_MAX);
         slot.highest_epoch = slot.highest_epoch.max(swim.record().epoch);
-        let table_after = table(swim);
+        let table_after = claims_of(swim);
         self.check_transitions(member, &table_before, &table_after);
     }
 
@@ -313,7 +313,7 @@ impl SmallWorld for Small {
             Event::Restart(member) => {
                 let slot = &mut *self.slots[member];
                 slot.boot += 1;
-                let mut swim = start(member, slot.boot, slot.now);
+                let mut swim = start_member(member, slot.boot, slot.now);
                 // It has a file of seeds, which contains only their addresses.
                 for other in (0..MEMBER_COUNT).filter(|other| *other != member) {
                     swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
@@ -354,7 +354,7 @@ impl SmallWorld for Small {
 /// State of all members in the table of one member.
 type Table = [Option<(Epoch, State)>; MEMBER_COUNT];
 
-fn table(swim: &Swim) -> Table {
+fn claims_of(swim: &Swim) -> Table {
     core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
 }
 
@@ -367,7 +367,7 @@ fn rank(state: State) -> u8 {
     }
 }
 
-fn start(member: usize, boot: u32, now: Instant) -> Swim {
+fn start_member(member: usize, boot: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
     let mut config = Config::new(id_of(member), cluster, address_of(member), boot);
     config.timing = TIMING;

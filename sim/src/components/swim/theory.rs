@@ -89,14 +89,14 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 
 /// Measures the messages per member and period in a quiet cluster.
 #[must_use]
-pub fn quiet_load(members: usize, seed: u64) -> Gate {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
     let datagrams_before = world.datagrams;
     let periods = 20_u32;
     world.run_for(Duration::from_secs(u64::from(periods)));
     let sent_per_member_and_period =
-        float(world.datagrams - datagrams_before) / float(to_u64(members) * u64::from(periods));
+        float(world.datagrams - datagrams_before) / float(to_u64(member_count) * u64::from(periods));
     Gate::near("messages a member and period", 2.0, 0.025, sent_per_member_and_period)
 }
 
@@ -126,26 +126,26 @@ pub fn is_dead_to_all(world: &World, member: usize) -> bool {
     })
 }
 
-/// Measures how quickly `crashes` crashes are detected. A hundredth of the members crashes at a time.
+/// Measures how quickly `crash_count` crashes are detected. A hundredth of the members crashes at a time.
 #[must_use]
-pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
-    let crashes_per_run = (members / 100).max(1);
+pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate> {
+    let crashes_per_run = (member_count / 100).max(1);
     let mut detection_rounds = Vec::new();
     let mut first_probe_waits = Vec::new();
     let mut full_detection_times = Vec::new();
     let mut run_number = 0;
-    while detection_rounds.len() < crashes {
+    while detection_rounds.len() < crash_count {
         let mut world =
-            World::new(Setting::new(members, seed.wrapping_mul(1_000_003).wrapping_add(run_number)));
+            World::new(Setting::new(member_count, seed.wrapping_mul(1_000_003).wrapping_add(run_number)));
         run_number += 1;
         // The crashes happen at different points of the protocol period.
         world.run_for(Duration::from_secs(3) + Duration::from_millis(run_number * 37 % 1000));
-        let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % members).collect();
+        let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % member_count).collect();
         let crashed_at = world.now();
         for victim in victims.iter() {
             world.crash(*victim);
         }
-        let timeout = Duration::from_secs(if members > 5000 { 8 } else { 150 });
+        let timeout = Duration::from_secs(if member_count > 5000 { 8 } else { 150 });
         let is_detected_by_all = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
         let elapsed = world.run_until_done(Duration::from_millis(200), timeout, is_detected_by_all);
         full_detection_times.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
@@ -158,15 +158,15 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
             detection_rounds.push(wait.floor() + 1.0);
         }
     }
-    let other_member_count = float(to_u64(members - 1));
-    let expected_rounds: f64 = (0..members)
+    let other_member_count = float(to_u64(member_count - 1));
+    let expected_rounds: f64 = (0..member_count)
         .map(|k| (1.0 - float(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
         .sum();
     // The bounds of 5 % are meant for 1500 samples. With fewer samples they are three standard errors: the standard
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
     let three_standard_errors = 3.0 / float(to_u64(detection_rounds.len())).sqrt();
-    let (rounds_tolerance, waits_tolerance) = if members > 5000 {
+    let (rounds_tolerance, waits_tolerance) = if member_count > 5000 {
         (0.15, 0.15)
     } else if detection_rounds.len() >= 1500 {
         (0.05, 0.05)
@@ -197,48 +197,49 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
 
 /// Returns the maximum suspicion timeout of `Timing::LAN`.
 #[must_use]
-pub fn longest_suspicion_timeout(members: usize) -> Duration {
-    Duration::from_secs_f64(24.0 * float(to_u64(members)).log10().max(1.0))
+pub fn longest_suspicion_timeout(member_count: usize) -> Duration {
+    Duration::from_secs_f64(24.0 * float(to_u64(member_count)).log10().max(1.0))
 }
 
 /// Returns the time within which the manual promises that all survivors detect a mass failure.
 #[must_use]
-pub fn mass_failure_limit(members: usize) -> Duration {
-    longest_suspicion_timeout(members) + Duration::from_secs(15 + to_u64(members) / 64)
+pub fn mass_failure_limit(member_count: usize) -> Duration {
+    longest_suspicion_timeout(member_count) + Duration::from_secs(15 + to_u64(member_count) / 64)
 }
 
-/// Measures the time until `survivors` members have declared all others dead, which crashed at once.
+/// Measures the time until `survivor_count` members have declared all others dead, which crashed at once.
 #[must_use]
-pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Gate {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
-    for member in survivors..members {
+    for member in survivor_count..member_count {
         world.crash(member);
     }
-    let limit = mass_failure_limit(members);
-    let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivors);
+    let limit = mass_failure_limit(member_count);
+    let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivor_count);
     let elapsed = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
-    let name = format!("crash of {} members known to all {survivors} survivors", members - survivors);
+    let name =
+        format!("crash of {} members known to all {survivor_count} survivors", member_count - survivor_count);
     Gate::within(&name, float(limit.as_secs()), elapsed)
 }
 
 /// Measures the time until all members know a new description of one member.
 #[must_use]
-pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
     let mut spread_times = Vec::new();
-    for attempt in 0..tries {
-        let member = to_usize(attempt * 13) % members;
+    for attempt in 0..attempt_count {
+        let member = to_usize(attempt * 13) % member_count;
         world.send_input(member, Input::Describe(attempt.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
         let epoch = world.swim(member).expect("it runs").record().epoch;
-        let required_count = to_u64(members) - to_u64(members / 10_000);
+        let informed_count_min = to_u64(member_count) - to_u64(member_count / 10_000);
         let has_spread = |world: &World| {
             let informed_members = world.running().filter(|(_, swim)| {
                 swim.member(id_of(member)).is_some_and(|member| member.record.epoch == epoch)
             });
-            to_u64(informed_members.count()) >= required_count
+            to_u64(informed_members.count()) >= informed_count_min
         };
         if let Some(elapsed) = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(30), has_spread) {
             spread_times.push(elapsed.as_secs_f64());
@@ -246,13 +247,13 @@ pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {
         world.run_for(Duration::from_secs(5));
     }
     let gossip_interval_seconds = 0.2;
-    let limit_seconds = rumor_rounds(members) * gossip_interval_seconds;
+    let limit_seconds = rumor_rounds(member_count) * gossip_interval_seconds;
     Gate::below("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
 }
 
 /// Returns the rounds of a rumor with fanout 3, by the logistic law: `x(t) = 1 / (1 + (n+1) e^(-f t / 2))`.
-fn rumor_rounds(members: usize) -> f64 {
-    let n = float(to_u64(members));
+fn rumor_rounds(member_count: usize) -> f64 {
+    let n = float(to_u64(member_count));
     let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
     let mut rounds = 1.0;
     while reached_share(rounds) < 0.9999 {
@@ -263,18 +264,18 @@ fn rumor_rounds(members: usize) -> f64 {
 
 /// Measures how quickly two halves merge after a partition of `partition_seconds` seconds.
 #[must_use]
-pub fn merge(members: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn merge(member_count: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
-    world.split(members / 2);
+    world.split(member_count / 2);
     world.run_for(Duration::from_secs(partition_seconds));
     world.reunite();
     world.event_filter = is_death;
-    let declared_dead_count = world.running().next().map_or(0, |(_, swim)| members - swim.size());
+    let declared_dead_count = world.running().next().map_or(0, |(_, swim)| member_count - swim.size());
     let datagrams_before = world.datagrams;
-    let limit_seconds = if members <= 100 {
+    let limit_seconds = if member_count <= 100 {
         5
-    } else if members <= 1000 {
+    } else if member_count <= 1000 {
         10
     } else {
         30
@@ -282,7 +283,7 @@ pub fn merge(members: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
     let elapsed =
         world.run_until_done(CHECK_INTERVAL, Duration::from_secs(2 * limit_seconds), agrees_without_suspects);
     world.run_for(Duration::from_secs(5));
-    let deaths = world.reported_events.len();
+    let death_count = world.reported_events.len();
     let name = format!(
         "whole after {partition_seconds} s in halves ({declared_dead_count} declared dead), {} datagrams",
         world.datagrams - datagrams_before
@@ -293,24 +294,25 @@ pub fn merge(members: usize, partition_seconds: u64, seed: u64) -> Vec<Gate> {
             &format!("healthy members declared dead in the merge after {partition_seconds} s"),
             0.0,
             "",
-            Some(float(to_u64(deaths))),
+            Some(float(to_u64(death_count))),
         ),
     ]
 }
 
 /// Measures how quickly a new member that knows three addresses joins.
 #[must_use]
-pub fn join(members: usize, seed: u64) -> Vec<Gate> {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
     let joiner = world.join();
     let joiner_table_size = |world: &World| world.swim(joiner).map_or(0, |swim| swim.size());
-    let time_to_know_all = world
-        .run_until_done(CHECK_INTERVAL, Duration::from_secs(60), |world| joiner_table_size(world) > members);
+    let time_to_know_all = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), |world| {
+        joiner_table_size(world) > member_count
+    });
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
     let total_time =
         time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
-    let limit_seconds = if members <= 1000 { 3.0 } else { 10.0 };
+    let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
         Gate::within("a newcomer knows all", limit_seconds, time_to_know_all),
         Gate::within("and is known to all", limit_seconds, total_time),
@@ -319,15 +321,15 @@ pub fn join(members: usize, seed: u64) -> Vec<Gate> {
 
 /// Measures the false deaths per member and hour when datagrams are lost.
 #[must_use]
-pub fn false_deaths(members: usize, loss_percent: u64, hours: u64, seed: u64) -> Gate {
-    let setting = Setting { loss_ppm: loss_percent * 10_000, ..Setting::new(members, seed) };
+pub fn false_deaths(member_count: usize, loss_percent: u64, member_hours: u64, seed: u64) -> Gate {
+    let setting = Setting { loss_ppm: loss_percent * 10_000, ..Setting::new(member_count, seed) };
     let mut world = World::new(setting);
-    let seconds = hours * 3600 / to_u64(members);
+    let seconds = member_hours * 3600 / to_u64(member_count);
     world.run_for(Duration::from_secs(seconds));
     let death_count = sum_over_members(&world, |stats| stats.declared_dead);
     let limit = if loss_percent <= 10 { 0.0 } else { 0.05 };
-    let name = format!("false deaths a member and hour at {loss_percent} % loss, {hours} h");
-    Gate::below(&name, limit, "", Some(float(death_count) / float(hours)))
+    let name = format!("false deaths a member and hour at {loss_percent} % loss, {member_hours} h");
+    Gate::below(&name, limit, "", Some(float(death_count) / float(member_hours)))
 }
 
 /// Measures the share of probes that fail although their target is healthy, without the probe over a stream.
@@ -354,26 +356,27 @@ pub fn false_suspicions(loss_percent: u64, failures_min: u64, seed: u64) -> Gate
 
 /// Checks that a member that was paused for half a minute does not declare others dead.
 #[must_use]
-pub fn pause(members: usize, tries: u64, seed: u64) -> Gate {
-    let mut deaths = 0;
-    for attempt in 0..tries {
-        let mut world = World::new(Setting::new(members, seed + attempt));
+pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
+    let mut death_count = 0;
+    for attempt in 0..attempt_count {
+        let mut world = World::new(Setting::new(member_count, seed + attempt));
         world.event_filter = is_death;
         world.run_for(Duration::from_secs(3) + Duration::from_millis(attempt * 91));
         world.pause(0, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        deaths += to_u64(world.deaths(1..).count());
+        death_count += to_u64(world.deaths(1..).count());
     }
-    let name = format!("healthy members declared dead by one that was stopped for 30 s, {tries} runs");
-    Gate::below(&name, 0.0, "", Some(float(deaths)))
+    let name =
+        format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
+    Gate::below(&name, 0.0, "", Some(float(death_count)))
 }
 
 /// Repeats Lifeguard's experiment: some of a hundred members are paused again and again. Compares the false deaths of
 /// healthy members with and without Lifeguard's extensions.
 #[must_use]
 pub fn lifeguard(seed: u64) -> Vec<Gate> {
-    let deaths_without_lifeguard = false_deaths_beside_slow_members(Caution::NONE, seed);
-    let deaths_with_lifeguard = false_deaths_beside_slow_members(Caution::ALL, seed);
+    let deaths_without_lifeguard = false_deaths_with_slow_members(Caution::NONE, seed);
+    let deaths_with_lifeguard = false_deaths_with_slow_members(Caution::ALL, seed);
     let factor = float(deaths_without_lifeguard) / float(deaths_with_lifeguard.max(1));
     vec![Gate {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
@@ -384,8 +387,8 @@ pub fn lifeguard(seed: u64) -> Vec<Gate> {
 }
 
 /// Pauses different numbers of members again and again, and counts the false deaths of the other members.
-fn false_deaths_beside_slow_members(caution: Caution, seed: u64) -> u64 {
-    let mut deaths = 0;
+fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
+    let mut death_count = 0;
     for slow_count in [1, 4, 16, 32_usize] {
         for pause_ms in [1_000, 4_000, 16_000, 32_000] {
             let mut world = World::new(Setting { caution, ..Setting::new(100, seed + to_u64(slow_count)) });
@@ -400,18 +403,18 @@ fn false_deaths_beside_slow_members(caution: Caution, seed: u64) -> u64 {
                 world.run_for(Duration::from_millis(pause_ms + 1));
                 elapsed_ms += pause_ms + 1;
             }
-            deaths += to_u64(world.deaths(slow_count..).count());
+            death_count += to_u64(world.deaths(slow_count..).count());
         }
     }
-    deaths
+    death_count
 }
 
 /// Measures how long the members need to agree again after churn, in which 5 % of them crash and restart per minute.
 #[must_use]
-pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
-    let mut world = World::new(Setting::new(members, seed));
+pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
+    let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
-    let crashes_per_second = (members / 20 / 60).max(1);
+    let crashes_per_second = (member_count / 20 / 60).max(1);
     let mut restarts_by_second = SortedMap::<u64, Vec<usize>>::new();
     let mut next_victim = SEED_MEMBERS;
     for second in 0..minutes * 60 {
@@ -421,7 +424,7 @@ pub fn churn(members: usize, minutes: u64, seed: u64) -> Vec<Gate> {
                 restarts_by_second.entry(second + 30).or_default().push(next_victim);
             }
             // The members crash in turn, except for the seeds.
-            next_victim = SEED_MEMBERS + (next_victim + 1 - SEED_MEMBERS) % (members - SEED_MEMBERS);
+            next_victim = SEED_MEMBERS + (next_victim + 1 - SEED_MEMBERS) % (member_count - SEED_MEMBERS);
         }
         for member in restarts_by_second.remove(&second).unwrap_or_default() {
             world.restart(member);

@@ -39,7 +39,7 @@ pub struct Fixture {
     /// Nodes that do not receive metadata.
     without_metadata: Vec<u64>,
     /// Pairs of nodes that cannot reach each other.
-    cut: Vec<(u64, u64)>,
+    cut_links: Vec<(u64, u64)>,
 }
 
 fn host_index(node: u64) -> usize {
@@ -55,7 +55,7 @@ fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
 impl Fixture {
     pub(super) fn new(verbose: bool) -> Fixture {
         let world = World::scripted(verbose);
-        let mut fixture = Fixture { world, without_metadata: Vec::new(), cut: Vec::new() };
+        let mut fixture = Fixture { world, without_metadata: Vec::new(), cut_links: Vec::new() };
         fixture.run_rounds();
         fixture
     }
@@ -154,7 +154,7 @@ impl Fixture {
         self.world.unfence(host_index(node));
     }
 
-    pub(super) fn session(&self, node: u64) -> NodeEpoch {
+    pub(super) fn node_epoch(&self, node: u64) -> NodeEpoch {
         self.world.metadata.node(node_id(node)).expect("it is registered").epoch
     }
 
@@ -189,11 +189,11 @@ impl Fixture {
 
     /// Cuts the connection between two nodes.
     pub(super) fn cut(&mut self, one: u64, other: u64) {
-        self.cut.extend([(one, other), (other, one)]);
+        self.cut_links.extend([(one, other), (other, one)]);
     }
 
     pub(super) fn restore_links(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
     }
 
     /// Writes a record to a node, and returns the record's value.
@@ -241,7 +241,7 @@ impl Fixture {
     /// Lets a node apply all of the metadata.
     pub(super) fn apply_metadata(&mut self, node: u64) {
         let latest_view = self.world.views.len() - 1;
-        self.world.observe(host_index(node), latest_view);
+        self.world.apply_view(host_index(node), latest_view);
         self.world.check();
     }
 
@@ -283,11 +283,11 @@ impl Fixture {
     fn is_deliverable(&self, packet: &Packet) -> bool {
         let node_of = |host_index: usize| self.world.hosts[host_index].node.value();
         match packet {
-            Packet::Fetch { from, to, .. } => !self.cut.contains(&(node_of(*from), node_of(*to))),
+            Packet::Fetch { from, to, .. } => !self.cut_links.contains(&(node_of(*from), node_of(*to))),
             Packet::Fetched { to, fetched, .. } => {
                 // The answer comes from the leader of that epoch.
                 let leader = self.world.leaders.get(&fetched.fetch.leader_epoch);
-                leader.is_none_or(|leader| !self.cut.contains(&(leader.value(), node_of(*to))))
+                leader.is_none_or(|leader| !self.cut_links.contains(&(leader.value(), node_of(*to))))
             }
             Packet::Alter(alteration) => !self.without_metadata.contains(&alteration.leader.value()),
             Packet::Refused { to, .. } => !self.without_metadata.contains(&node_of(*to)),

@@ -32,11 +32,11 @@ pub(super) fn session_ends_in_flight(fixture: &mut Fixture) {
         fixture.fetch(3);
         held_proposals = fixture.deliver_all_except(Fixture::is_proposal);
     }
-    let old_session = fixture.session(3);
+    let old_node_epoch = fixture.node_epoch(3);
     fixture.crash(3);
     fixture.lose_disk(3, 0);
     fixture.restart(3);
-    assert!(fixture.session(3) > old_session);
+    assert!(fixture.node_epoch(3) > old_node_epoch);
     fixture.deliver(held_proposals);
     assert_eq!(fixture.in_sync(), [1, 2], "that was said of another process");
     fixture.run_for(LAG_MAX * 2);

@@ -14,14 +14,14 @@ use rivven_cluster::time::Instant;
 
 use super::config;
 use super::peers::{Peers, WALL_START_SECONDS, first_record};
-use crate::components::swim::world::{NARRATES, id_of};
+use crate::components::swim::world::{VERBOSE, id_of};
 use crate::kit::runtime::choice::pick;
 
 /// Position of the sequence number in a datagram.
 const SEQUENCE_RANGE: core::ops::Range<usize> = 38..42;
 
 /// A request of the member that has no response yet.
-pub(super) struct Call {
+pub(super) struct OpenRequest {
     pub(super) id: CallId,
     pub(super) to: Target,
     pub(super) question: Question,
@@ -33,7 +33,7 @@ pub(super) struct Driver {
     pub(super) peers: Peers,
     pub(super) now: Instant,
     /// The open requests of the member, oldest first.
-    pub(super) open_requests: Vec<Call>,
+    pub(super) open_requests: Vec<OpenRequest>,
     /// A member of another cluster, which parses the datagrams and then drops them.
     parser: Swim,
     /// The live members according to the events.
@@ -70,7 +70,7 @@ impl Driver {
 
     /// Passes an input to the member, and returns its response if the input is a request.
     pub(super) fn handle(&mut self, input: Input) -> Option<Answer> {
-        if NARRATES.get() {
+        if VERBOSE.get() {
             println!("{} <- {:.600}", self.now, format!("{input:?}"));
         }
         let expects_response = matches!(input, Input::Asked { .. }) && !self.has_stopped();
@@ -106,7 +106,7 @@ impl Driver {
                         to.id != Some(self.config.id) || question == Question::Ping,
                         "asks itself: {question:?}"
                     );
-                    self.open_requests.push(Call { id: call, to, question });
+                    self.open_requests.push(OpenRequest { id: call, to, question });
                 }
                 Some(Output::Answer { answer, .. }) => answers.push(answer),
                 Some(Output::Event(event)) => self.on_event(event),
@@ -131,7 +131,7 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
-        if NARRATES.get() {
+        if VERBOSE.get() {
             println!("{} -> {event:?}", self.now);
         }
         if let Event::Joined(id) | Event::Rejoined(id) = event {

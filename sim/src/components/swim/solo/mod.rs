@@ -101,7 +101,7 @@ impl Driver {
             0..=19 => self.fire_timer(Duration::ZERO),
             20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond(),
-            29..=34 => self.request(),
+            29..=34 => self.send_random_request(),
             35 | 36 => _ = self.handle(Input::Met { id, address: first_record(id).address }),
             37 => self.change_record(),
             38 => {
@@ -109,20 +109,20 @@ impl Driver {
                 self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS - seconds_behind)));
             }
             39 if self.peers.rng.chance(1, 40) => _ = self.handle(Input::Leave),
-            _ => self.datagram(),
+            _ => self.deliver_random_datagram(),
         }
     }
 
     /// Delivers a datagram with drawn claims, which is sometimes damaged.
-    fn datagram(&mut self) {
+    fn deliver_random_datagram(&mut self) {
         let peers = &mut self.peers;
         let from = if peers.rng.chance(1, 16) { peers.random_member() } else { peers.random_peer() };
         let mut claims = Vec::new();
         for _ in 0..peers.rng.below(4) {
             let id = peers.random_member();
-            claims.push((*pick(&mut peers.rng, &STATES), peers.record(&self.swim, id)));
+            claims.push((*pick(&mut peers.rng, &STATES), peers.random_record(&self.swim, id)));
         }
-        let source = peers.record(&self.swim, from);
+        let source = peers.random_record(&self.swim, from);
         let kind = *pick(&mut peers.rng, &KINDS);
         let mut bytes = peers.datagram(&source, kind, &claims);
         let damage = Damage::random(&mut peers.rng);
@@ -154,9 +154,9 @@ impl Driver {
         );
     }
 
-    fn request(&mut self) {
+    fn send_random_request(&mut self) {
         let from = self.peers.random_member();
-        let question = self.peers.question(&self.swim);
+        let question = self.peers.random_question(&self.swim);
         let is_forged = from == self.config.id && question != Question::Ping;
         let joins_as_other_member = matches!(&question, Question::Join(card) if card.record.id != from);
         let must_have_no_effect = is_forged || joins_as_other_member;
@@ -173,20 +173,20 @@ impl Driver {
 
     /// Responds to the latest open request, sometimes as the wrong member.
     fn respond(&mut self) {
-        let Some(call) = self.open_requests.pop() else { return };
-        let from = match call.to.id {
+        let Some(request) = self.open_requests.pop() else { return };
+        let from = match request.to.id {
             Some(id) if self.peers.rng.chance(7, 8) => id,
             _ => self.peers.random_peer(),
         };
-        let answer = self.peers.answer(&self.swim, &call.question);
-        self.handle(Input::Answered { call: call.id, from, answer });
+        let answer = self.peers.random_answer(&self.swim, &request.question);
+        self.handle(Input::Answered { call: request.id, from, answer });
     }
 
     /// Changes the address or the metadata. The epoch must advance exactly if the change is possible.
     fn change_record(&mut self) {
         let previous_record = *self.swim.record();
-        let is_staying = !self.has_stopped() && self.swim.lifecycle() != Lifecycle::Leaving;
-        let is_change = if self.peers.rng.chance(1, 2) {
+        let is_participating = !self.has_stopped() && self.swim.lifecycle() != Lifecycle::Leaving;
+        let is_valid_change = if self.peers.rng.chance(1, 2) {
             let address = first_record(self.peers.random_member()).address;
             self.swim.relocate(self.now, address);
             address != previous_record.address
@@ -197,7 +197,7 @@ impl Driver {
         };
         assert_eq!(
             self.swim.record().epoch > previous_record.epoch,
-            is_staying && is_change,
+            is_participating && is_valid_change,
             "change of {previous_record:?}"
         );
     }

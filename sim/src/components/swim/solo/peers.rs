@@ -62,17 +62,17 @@ impl Peers {
     }
 
     /// Draws a record that is mostly close to the one that the member holds.
-    pub(super) fn record(&mut self, swim: &Swim, id: NodeId) -> Record {
+    pub(super) fn random_record(&mut self, swim: &Swim, id: NodeId) -> Record {
         let mut record = first_record(id);
-        let known_epoch = swim.member(id).map_or(record.epoch, |known_epoch| known_epoch.record.epoch);
-        let previous_epoch = known_epoch.value() - 1;
+        let held_epoch = swim.member(id).map_or(record.epoch, |member| member.record.epoch);
+        let previous_epoch = held_epoch.value() - 1;
         // The result is the previous, the same or the next incarnation, or is in the next generation.
         let increment = *pick(&mut self.rng, &[0, 1, 1, 1, 2, 2, 1 + (1 << GENERATION_SHIFT)]);
         record.epoch = Epoch::new(previous_epoch + increment);
         match self.rng.below(24) {
             0 => record.epoch = Epoch::new(u64::MAX),
             // An implausible jump of the incarnation.
-            1 => record.epoch = Epoch::new(known_epoch.value() + (1 << 21)),
+            1 => record.epoch = Epoch::new(held_epoch.value() + (1 << 21)),
             2 => record.address.set_port(0),
             3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
             8..=15 => record.metadata_version = 1,
@@ -83,7 +83,7 @@ impl Peers {
 
     fn random_records(&mut self, swim: &Swim) -> Vec<Record> {
         let ids: Vec<NodeId> = (0..self.rng.below(4)).map(|_| self.random_member()).collect();
-        ids.into_iter().map(|id| self.record(swim, id)).collect()
+        ids.into_iter().map(|id| self.random_record(swim, id)).collect()
     }
 
     fn random_cards(&mut self, swim: &Swim) -> Vec<Card> {
@@ -94,10 +94,10 @@ impl Peers {
         self.random_records(swim).iter().map(|record| (record.id, record.epoch)).collect()
     }
 
-    pub(super) fn question(&mut self, swim: &Swim) -> Question {
+    pub(super) fn random_question(&mut self, swim: &Swim) -> Question {
         let id = self.random_member();
         match self.rng.below(5) {
-            0 => Question::Join(Card { record: self.record(swim, id), metadata: Vec::new() }),
+            0 => Question::Join(Card { record: self.random_record(swim, id), metadata: Vec::new() }),
             1 => Question::Ping,
             2 => Question::Metadata,
             3 => Question::Digest(vec![0; *pick(&mut self.rng, &[0, 255, 256, 256])]),
@@ -109,11 +109,11 @@ impl Peers {
         }
     }
 
-    pub(super) fn answer(&mut self, swim: &Swim, question: &Question) -> Answer {
+    pub(super) fn random_answer(&mut self, swim: &Swim, question: &Question) -> Answer {
         match question {
             _ if self.rng.chance(1, 8) => Answer::Refused,
             Question::Join(_) => {
-                let own_record = self.record(swim, swim.id());
+                let own_record = self.random_record(swim, swim.id());
                 Answer::Welcome {
                     cards: self.random_cards(swim),
                     known: Some((own_record.epoch, own_record.boot)),

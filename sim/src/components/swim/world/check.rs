@@ -28,7 +28,7 @@ impl World {
             }
             if let Some(highest) = self.highest_epoch(id) {
                 assert!(
-                    epoch <= highest || self.has_corrupted,
+                    epoch <= highest || self.has_corrupted_datagram,
                     "member {member} holds an epoch that {id} never minted"
                 );
             }

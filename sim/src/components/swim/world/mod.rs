@@ -33,13 +33,13 @@ use crate::kit::runtime::event_queue::Queue;
 
 thread_local! {
     /// Whether the worlds on this thread print the events that their members report. One seed builds several worlds.
-    pub(super) static NARRATES: Cell<bool> = const { Cell::new(false) };
+    pub(super) static VERBOSE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Number of members whose addresses are the default seeds. They have the first slots.
 pub(super) const SEED_MEMBERS: usize = 3;
 /// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
-const SOCKET_EVENTS_MAX: usize = 4096;
+const WAITING_EVENTS_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
 const WALL_START_SECONDS: u32 = 200_000_000;
 
@@ -79,9 +79,9 @@ struct Slot {
     highest_earlier_epoch: u64,
     paused_until: Option<Instant>,
     /// Events that have arrived during a pause.
-    socket: VecDeque<MemberEvent>,
+    waiting_events: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
-    events_per_resume: usize,
+    events_per_resume_max: usize,
     /// Requests of other members that it has not answered yet.
     incoming_calls: SortedMap<CallId, RemoteCall>,
     next_call_id: u64,
@@ -126,7 +126,7 @@ pub struct World {
     pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
     pub corruption_ppm: u64,
-    has_corrupted: bool,
+    has_corrupted_datagram: bool,
     /// Events reported by members, as far as the filter below selects them.
     pub reported_events: Vec<ReportedEvent>,
     /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
@@ -203,7 +203,7 @@ impl World {
             cut: BTreeSet::new(),
             ingress_loss_ppm: BTreeMap::new(),
             corruption_ppm: 0,
-            has_corrupted: false,
+            has_corrupted_datagram: false,
             reported_events: Vec::new(),
             event_filter: |_| false,
             pings_to_crashed: BTreeMap::new(),
@@ -236,8 +236,8 @@ impl World {
             dns_records: SortedMap::new(),
             highest_earlier_epoch: 0,
             paused_until: None,
-            socket: VecDeque::new(),
-            events_per_resume: usize::MAX,
+            waiting_events: VecDeque::new(),
+            events_per_resume_max: usize::MAX,
             incoming_calls: SortedMap::new(),
             next_call_id: 0,
         });
@@ -289,15 +289,15 @@ impl World {
         slot.swim = Some(Box::new(swim));
         slot.paused_until = None;
         // Events that arrived while the member was down were for its earlier process.
-        slot.socket.clear();
+        slot.waiting_events.clear();
         self.last_claims.retain(|(observer, _), _| *observer != member);
         self.drain(member);
     }
 
     /// Returns whether any datagram was corrupted.
     #[must_use]
-    pub fn has_corrupted(&self) -> bool {
-        self.has_corrupted
+    pub fn has_corrupted_datagram(&self) -> bool {
+        self.has_corrupted_datagram
     }
 
     /// Returns the number of slots, including empty ones.
@@ -354,7 +354,7 @@ impl World {
         }
         let last_epoch = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
         self.slots[member].highest_earlier_epoch = self.slots[member].highest_earlier_epoch.max(last_epoch);
-        self.slots[member].socket.clear();
+        self.slots[member].waiting_events.clear();
         self.timers.clear(member);
     }
 
@@ -375,10 +375,10 @@ impl World {
 
     /// Pauses a member for a while. After the pause it handles its timers and the given number of waiting events. It
     /// handles the rest only if it is not paused again at once.
-    pub fn starve(&mut self, member: usize, duration: Duration, events_per_resume: usize) {
+    pub fn starve(&mut self, member: usize, duration: Duration, events_per_resume_max: usize) {
         let until = self.now + duration;
         self.slots[member].paused_until = Some(until);
-        self.slots[member].events_per_resume = events_per_resume;
+        self.slots[member].events_per_resume_max = events_per_resume_max;
         self.push(until, member, MemberEvent::Resume);
     }
 
@@ -487,16 +487,16 @@ impl World {
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
             if self.now < until {
-                if slot.socket.len() < SOCKET_EVENTS_MAX {
-                    slot.socket.push_back(member_event);
+                if slot.waiting_events.len() < WAITING_EVENTS_MAX {
+                    slot.waiting_events.push_back(member_event);
                 }
                 return;
             }
             self.resume(member);
         } else if matches!(member_event, MemberEvent::Resume) {
             self.resume(member);
-        } else if !slot.socket.is_empty() {
-            slot.socket.push_back(member_event);
+        } else if !slot.waiting_events.is_empty() {
+            slot.waiting_events.push_back(member_event);
             return;
         }
         self.handle(member, member_event);
@@ -512,11 +512,11 @@ impl World {
             swim.handle_timeout(self.now);
             self.drain(member);
         }
-        for _ in 0..self.slots[member].events_per_resume {
-            let Some(member_event) = self.slots[member].socket.pop_front() else { break };
+        for _ in 0..self.slots[member].events_per_resume_max {
+            let Some(member_event) = self.slots[member].waiting_events.pop_front() else { break };
             self.handle(member, member_event);
         }
-        if !self.slots[member].socket.is_empty() {
+        if !self.slots[member].waiting_events.is_empty() {
             self.push(self.now + Duration::from_millis(20), member, MemberEvent::Resume);
         }
         if let Some(swim) = &mut self.slots[member].swim {
@@ -578,7 +578,7 @@ impl World {
                 let input = Box::new(Input::Asked { call, from, question });
                 match self.reachable_slot(member, to) {
                     Some(recipient) if self.slots[recipient].id == from => {
-                        self.answer_own_id_probe(member, call, to)
+                        self.answer_request_to_own_id(member, call, to)
                     }
                     Some(recipient) => {
                         let at = self.now + self.latency() * 2;
@@ -611,7 +611,7 @@ impl World {
             Output::Event(event) => {
                 // The low byte marks a reported event in the trace.
                 self.mix_into_trace(to_u64(member) << 8 ^ 0xee);
-                if NARRATES.get() {
+                if VERBOSE.get() {
                     println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
                 }
                 if (self.event_filter)(&event) {
@@ -664,7 +664,7 @@ impl World {
             let position = below(&mut self.network_rng, bytes.len());
             if let Some(byte) = bytes.get_mut(position) {
                 *byte ^= 1 << self.network_rng.below(8);
-                self.has_corrupted = true;
+                self.has_corrupted_datagram = true;
             }
         }
         let via = self.slots[member].address;

@@ -54,7 +54,7 @@ impl World {
 
     /// Handles a request that reached a process with the member's own ID. It is answered only if the member addressed
     /// its own ID, to search for a second process.
-    pub(super) fn answer_own_id_probe(&mut self, member: usize, call: CallId, to: Target) {
+    pub(super) fn answer_request_to_own_id(&mut self, member: usize, call: CallId, to: Target) {
         let own_id = self.slots[member].id;
         if to.id != Some(own_id) {
             return self.fail_request(member, call);
