@@ -41,7 +41,8 @@ pub(super) fn command(rng: &mut Stream, metadata: &Metadata, last_index: LogInde
 
 fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registration {
     let record = metadata.node(node);
-    let (token, boot) = record.map_or((1, 1), |record| (record.token.value(), record.boot.value()));
+    let token = record.map_or(1, |record| record.token.value());
+    let boot = record.map_or(1, |record| record.boot.value());
     let epoch = record.map(|record| record.epoch);
     let known_epoch = if epoch.is_some() && !rng.chance(1, 8) { epoch } else { None };
     let cleanly_ended_epoch = if epoch.is_some() && rng.chance(1, 4) { epoch } else { None };
@@ -54,7 +55,7 @@ fn registration(rng: &mut Stream, metadata: &Metadata, node: NodeId) -> Registra
         ..Registration::new(
             node,
             // One registration in four is from another disk.
-            Token::new(token + rng.below(4) / 3),
+            Token::new(if rng.below(4) == 3 { token + 1 } else { token }),
             BootId::new(boot.saturating_add(rng.below(2))),
             "node:1".parse().expect("a sound name"),
         )
@@ -74,7 +75,7 @@ fn topic_command(rng: &mut Stream, metadata: &Metadata) -> Command {
         2 => Command::ConfigureTopic {
             topic,
             // One version in eight is too new.
-            version: record.version + small_number::<u32>(rng, 8) / 7,
+            version: if rng.below(8) == 7 { record.version + 1 } else { record.version },
             min_in_sync: rng.chance(1, 2).then(|| small_number(rng, 4)),
             recovery: rng.chance(1, 2).then(|| recovery(rng)),
             retention: None,
@@ -118,7 +119,8 @@ fn alteration(
         _ => random_node(rng),
     };
     let mut in_sync: Vec<NodeId> = record.in_sync.clone();
-    if rng.chance(1, 2) {
+    let shrinks_isr = rng.chance(1, 2);
+    if shrinks_isr {
         in_sync.retain(|node| *node == leader || rng.chance(1, 2));
     } else {
         for node in &record.replicas {
@@ -206,6 +208,7 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
     match command {
         Command::RegisterNode(registration) => registration.features = small_number(rng, 4),
         Command::FenceNode { reason, .. } => *reason = FenceReason::Disk,
+        // The node has applied its own registration, whose index is its epoch, or is one entry short of it.
         Command::UnfenceNode { epoch, applied, .. } => {
             *applied = LogIndex::new(epoch.value().saturating_sub(rng.below(2)));
         }
@@ -234,7 +237,8 @@ pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Comma
             *is_last = rng.chance(1, 2);
             if let Some(plan) = metadata.plan() {
                 let submitted_count = u32::try_from(plan.changes.len()).expect("a few");
-                let from = if rng.chance(1, 8) { submitted_count + 1 } else { submitted_count };
+                let leaves_gap = rng.chance(1, 8);
+                let from = if leaves_gap { submitted_count + 1 } else { submitted_count };
                 *part = PlanPart::Further { plan: plan.id, from };
                 changes.retain(|_| rng.chance(1, 4));
             }

@@ -25,6 +25,7 @@ impl Log {
         );
         if let Err(refusal) = &result {
             assert_eq!(deltas, [], "{command:?} was rejected: {refusal}");
+            // A message must not recommend an empty range of values.
             assert!(!refusal.to_string().contains("1 to 0"), "the advice cannot be followed: {refusal}");
         } else {
             assert_eq!(self.metadata.check(), Ok(()), "{command:?}");

@@ -1,4 +1,7 @@
-//! A model of the commands that the metadata accepts. A command that requests the current state needs no current version.
+//! A model of the commands that the metadata accepts.
+//!
+//! A command about a node carries in `seen` the version of the node's record that it is based on. That version must equal
+//! the record's `changed`, unless the command changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +36,9 @@ fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
         }
         Command::UnfenceNode { node, epoch, seen, applied } => {
             let record = node_in_epoch(node, epoch)?;
-            let is_current = record.changed == seen && applied.value() >= epoch.value();
+            // A node epoch is the index of the node's registration.
+            let has_applied_registration = applied.value() >= epoch.value();
+            let is_current = record.changed == seen && has_applied_registration;
             record.state == NodeState::Active || (record.state == NodeState::Fenced && is_current)
         }
         Command::BeginShutdown { node, epoch, seen } => {
@@ -70,6 +75,7 @@ fn evaluate(metadata: &Metadata, command: &Command) -> Option<bool> {
         Command::AlterPartition(ref alteration) => {
             can_alter(metadata, partition_in_epoch(alteration.partition, alteration.epoch)?, alteration)
         }
+        // A batch is always accepted, and has a result for each alteration.
         Command::AlterPartitions(_) => true,
         Command::ElectLeader { partition, epoch, election } => {
             can_elect(metadata, partition_in_epoch(partition, epoch)?, election)

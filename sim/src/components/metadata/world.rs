@@ -32,14 +32,15 @@ const HEALING_TICKS: u32 = 400;
 pub(super) struct World {
     rng: Stream,
     verbose: bool,
+    /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
     now: Instant,
     log: Log,
     settings: Settings,
     controller: Controller,
-    /// The processes that are running.
+    /// The running processes, each as the registration that its heartbeats carry.
     processes: SortedMap<NodeId, Registration>,
-    /// Time of the last heartbeat that the controller received in each session.
+    /// Time of the last heartbeat that the controller received in each node epoch.
     last_heartbeats: SortedMap<NodeEpoch, Instant>,
     /// Commands that were proposed, and may still be applied.
     commands_in_flight: Vec<Command>,
@@ -73,7 +74,7 @@ impl World {
     pub(super) fn run(&mut self) {
         let knobs = [Knob::PlanPart, Knob::PartitionsPerStep]
             .map(|knob| (knob, NonZeroU16::new(1 << self.rng.below(6)).expect("not zero")));
-        let _scope = Knobs::from_iter(knobs).enter();
+        let _knobs_guard = Knobs::from_iter(knobs).enter();
         for _ in 0..20 {
             self.send_operator_command();
         }
@@ -96,11 +97,12 @@ impl World {
             limits::check_sizes(&mut self.rng, &self.log);
         }
         limits::check_settings(&mut self.rng);
-        self.make_leader_unfit();
+        self.check_unfit_leader_resigns();
     }
 
-    /// Drains some nodes, and makes one unfit. It must stop leading each partition that has another in-sync replica.
-    fn make_leader_unfit(&mut self) {
+    /// Drains some nodes, and reports one node to the controller as unfit to lead. That node must stop leading each
+    /// partition that has another in-sync replica.
+    fn check_unfit_leader_resigns(&mut self) {
         let unfit_node = random_node(&mut self.rng);
         for node in random_nodes(&mut self.rng) {
             let seen = self.log.metadata.node(node).map(|record| record.changed).unwrap_or_default();
@@ -110,16 +112,16 @@ impl World {
             self.controller.set_unfit(self.now, unfit_node);
             self.tick();
             self.deliver_all();
-            let mut partitions = self.log.metadata.all_partitions();
-            if partitions
-                .all(|(_, record)| record.leader != Some(unfit_node) || record.in_sync == [unfit_node])
-            {
+            let awaits_new_leader =
+                |record: &Partition| record.leader == Some(unfit_node) && record.in_sync != [unfit_node];
+            if !self.log.metadata.all_partitions().any(|(_, record)| awaits_new_leader(record)) {
                 return;
             }
         }
         panic!("node {unfit_node} is unfit, and still leads a partition with another in-sync replica");
     }
 
+    /// Applies a random fault or operation, or runs a random check of the metadata.
     fn inject_fault(&mut self) {
         let node = random_node(&mut self.rng);
         match self.rng.below(48) {
@@ -158,7 +160,8 @@ impl World {
     /// Starts a process on the registered disk. The previous start may have ended before it was registered.
     fn restart(&mut self, node: NodeId) {
         let record = self.log.metadata.node(node);
-        let token = record.map_or(Token::new(1), |record| record.token);
+        let first_disk = Token::new(1);
+        let token = record.map_or(first_disk, |record| record.token);
         let boot = BootId::new(record.map_or(0, |record| record.boot.value()) + self.rng.between(1, 3));
         let registration = Registration {
             is_durable: self.rng.chance(3, 4),
@@ -175,9 +178,13 @@ impl World {
         let replication_factor = 1 + small_number::<u16>(rng, 4);
         let min_in_sync = 1 + small_number::<u16>(rng, replication_factor.into());
         let partition_count = small_number(rng, 6);
-        let Ok(assignments) =
-            planning::assign(&self.log.metadata, &name, (0, partition_count), replication_factor)
-        else {
+        let first_partition = 0;
+        let Ok(assignments) = planning::assign(
+            &self.log.metadata,
+            &name,
+            (first_partition, partition_count),
+            replication_factor,
+        ) else {
             return;
         };
         let recovery = commands::recovery(rng);
@@ -194,7 +201,10 @@ impl World {
     /// Removes the followers of all partitions whose topics allow it, so that the controller must add replicas.
     fn shrink_partitions(&mut self) {
         for (partition, record) in self.log.metadata.all_partitions() {
-            let target = Vec::from_iter(record.leader);
+            let target = match record.leader {
+                Some(leader) => vec![leader],
+                None => Vec::new(),
+            };
             self.commands_in_flight.push(Command::StartReassignment {
                 partition,
                 epoch: record.epoch,
@@ -228,12 +238,15 @@ impl World {
             self.commands_in_flight.push(command);
         }
         if let Some(plan) = metadata.plan() {
-            let schedule = controller::schedule(plan, metadata, self.settings.limits, |_| false);
+            let is_refused = |_| false;
+            let schedule = controller::schedule(plan, metadata, self.settings.limits, is_refused);
             assert_eq!(schedule.is_finished(), schedule.done + schedule.stale.len() == plan.changes.len());
         }
         for (id, record) in metadata.all_partitions() {
-            if self.rng.chance(1, 3) {
-                self.commands_in_flight.extend(self.repair_command(id, record));
+            if self.rng.chance(1, 3)
+                && let Some(command) = self.repair_command(id, record)
+            {
+                self.commands_in_flight.push(command);
             }
         }
     }
@@ -249,7 +262,10 @@ impl World {
         self.controller.hear(self.now, heartbeat, &self.log.metadata);
     }
 
-    /// The controller proposes valid commands. It ends a session that sends heartbeats only for a later process.
+    /// Returns whether the controller may propose a command.
+    ///
+    /// A node may be fenced for silence only after the timeout. A registered process may be replaced only by a later one
+    /// on the same disk, or by one on another disk after it has fallen silent. Other commands must be valid.
     fn is_justified(&self, command: &Command) -> bool {
         let is_silent = |epoch, timeout: Duration| {
             self.last_heartbeats.get(epoch).is_none_or(|received_at| *received_at + timeout <= self.now)
@@ -326,7 +342,7 @@ impl World {
         self.marks.add(Mark::Unclean, may_have_lost_records.into());
     }
 
-    /// Restarts all nodes, and drains or stops the `retired_node` one. The cluster must converge.
+    /// Restarts all nodes, and drains or stops `retired_node`, if there is one. The cluster must converge.
     fn heal(&mut self, retired_node: Option<NodeId>) {
         self.deliver_all();
         for node in (1..=NODE_COUNT).filter_map(NodeId::new) {

@@ -46,7 +46,8 @@ impl StateMachine for Application {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
+        let feature_level = 1;
+        self.apply_in(&Context::new(index, feature_level), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {

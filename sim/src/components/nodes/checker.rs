@@ -41,7 +41,7 @@ pub(super) struct Checker {
     pub(super) sessions: Vec<LogIndex>,
     /// Number of requests that have succeeded.
     pub(super) success_count: usize,
-    /// The requests without a reply, by node.
+    /// What is expected of each request without a reply, by the number of its node and its ID.
     pub(super) pending: SortedMap<(u64, RequestId), Expected>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
@@ -105,6 +105,7 @@ impl Checker {
 
     fn check_export(&mut self, now: Instant, node: u64, key: u64, reply: &Reply) {
         let exports = self.exports.entry(node).or_default();
+        // Any request may have closed the export with its key, and idle exports may have expired.
         exports.retain(|other_key, opened_at| *other_key != key && now < *opened_at + EXPORT_IDLE_MIN);
         let Reply::Answer { answer, .. } = reply else { return };
         let result = ExportResult::decode(answer);

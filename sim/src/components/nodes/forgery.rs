@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_cluster::id::{BootId, LeaderEpoch, NodeEpoch, Offset, PartitionId, Term, TopicId};
 use rivven_cluster::node::{CallId, Message, Reply, SnapshotMessage};
 use rivven_cluster::partition::replica::io::{Batch, Fetch};
-use rivven_cluster::partition::replicas::io::Message as Records;
+use rivven_cluster::partition::replicas::io::Message as ReplicaMessage;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 
@@ -78,7 +78,7 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
             call.node = node_id(from);
             **reply = Reply::Expired;
         }
-        Message::Records(Records::Fetched(deliveries)) => {
+        Message::Records(ReplicaMessage::Fetched(deliveries)) => {
             for delivery in deliveries {
                 let fetch = &mut delivery.fetched.fetch;
                 if fetch.leader_epoch != REPAIR_EPOCH {
@@ -88,6 +88,7 @@ pub(super) fn variants(rng: &mut Stream, from: u64, mut message: Message) -> Vec
                 mutate_repair_copy(rng, &mut delivery.records);
             }
         }
+        // The request is only repeated, four times.
         Message::ReadIndex(_) => return vec![message; 4],
         _ => {}
     }
@@ -142,7 +143,7 @@ pub(super) fn stray_fetch(rng: &mut Stream) -> Message {
         last_epoch: None,
         knows: Default::default(),
     };
-    Message::Records(Records::Fetch(vec![(PartitionId { topic: TopicId::new(1), number: 0 }, fetch)]))
+    Message::Records(ReplicaMessage::Fetch(vec![(PartitionId { topic: TopicId::new(1), number: 0 }, fetch)]))
 }
 
 /// Returns more empty commands than a leader remembers, and then the first one again, from an earlier store of a node.

@@ -25,7 +25,10 @@ use crate::kit::runtime::choice::pick;
 /// Maximum number of sessions that one request may end.
 const ENDED_SESSIONS_MAX: usize = 1024;
 
-/// Draws a request for a node.
+/// The member among the callers that [`random_principal`] draws.
+const CALLING_MEMBER: u64 = 1;
+
+/// Draws a request for the node with this number, and says what the reply must be.
 type Generator = fn(&mut World, u64) -> (Request, Expected);
 
 struct RequestKind {
@@ -34,7 +37,7 @@ struct RequestKind {
     flood_size: u64,
 }
 
-/// The kinds of requests that any caller may send.
+/// The kinds of requests that any caller may send. A kind that is listed several times is drawn more often.
 const CLIENT_REQUESTS: &[RequestKind] = &[
     RequestKind { generate: put, flood_size: 80 },
     RequestKind { generate: put, flood_size: 10 },
@@ -71,12 +74,14 @@ pub(super) fn send(world: &mut World, node: u64) {
     let caller = if world.rng.chance(2, 3) { Caller::Operator.into() } else { random_principal(world) };
     for _ in 0..count {
         let (request, mut expected) = (kind.generate)(world, node);
-        let is_export_by_member = request.is_export() && caller.role() == Caller::Node(node_id(1));
+        let is_export_by_member =
+            request.is_export() && caller.role() == Caller::Node(node_id(CALLING_MEMBER));
         if needs_operator && caller.role() != Caller::Operator && !is_export_by_member {
             expected = Expected::Rejection;
         }
         let is_export = request.is_export();
         world.submit(node, Sender::new(caller, None), request, expected);
+        // An export request produces an output at once, so the node must not offer an image of its state now.
         assert!(
             !is_export || world.processes.node(node).image().is_none(),
             "an image would lose a reply or a job"
@@ -121,7 +126,8 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
     for number in 0..4200 {
         world.submit(node, Sender::new(client_named(number), None), Request::Record, Expected::Rejection);
     }
-    let request = envelope::has_seen(&Revocation::Name(client_named(world.rng.between(200, 4199))));
+    let recent_client = client_named(world.rng.between(200, 4199));
+    let request = envelope::has_seen(&Revocation::Name(recent_client));
     world.submit(
         node,
         Caller::Operator.into(),
@@ -132,6 +138,7 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
 
 /// Sends commands whose answers are too large for one step of the node.
 pub(super) fn flood_with_answers(world: &mut World, node: u64) {
+    // Each answer has one mebibyte.
     for _ in 0..18 {
         let request = Request::Propose(Proposal::Command(LARGE_ANSWER_COMMAND.into()));
         world.submit(node, Caller::Operator.into(), request, Expected::Anything);
@@ -186,7 +193,8 @@ fn watch(world: &mut World, node: u64) -> (Request, Expected) {
     (Request::QueryStale { query: watch.encode() }, Expected::Anything)
 }
 
-/// Draws an exchange whose direction may contradict its request.
+/// Draws an exchange, which is a batch of requests for partitions. It is tagged as a read or a write at random, and must
+/// be rejected if the tag contradicts its request.
 fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
     let (partition, partition_request) =
         if let Request::Ask { partition, ask, .. } = world.random_partition_request(node) {
@@ -203,7 +211,10 @@ fn exchange(world: &mut World, node: u64) -> (Request, Expected) {
         LeaderEpoch::new(world.rng.below(3)),
         Question::Plain(partition_request),
     )];
-    let request = envelope::request(tag, &(world.rng.below(3), 1000_u32, Duration::from_secs(1), requests));
+    let session = world.rng.below(3);
+    let reply_bytes_max = 1000_u32;
+    let wait = Duration::from_secs(1);
+    let request = envelope::request(tag, &(session, reply_bytes_max, wait, requests));
     (request, if is_direction_right { Expected::Anything } else { Expected::Rejection })
 }
 
@@ -230,7 +241,8 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
         2 => Request::Explain { node: node_id(world.rng.between(1, NON_MEMBER)) },
         3 => Request::Metadata,
         4 => Request::snapshot(),
-        5 => Request::scrub_rate(world.rng.below(2) << 28),
+        // The rate 0 disables the scrub.
+        5 => Request::scrub_rate(if world.rng.below(2) == 0 { 0 } else { 1 << 28 }),
         6 => envelope::request(*pick(&mut world.rng, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
         7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied(node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
@@ -239,6 +251,7 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
 }
 
 fn export(world: &mut World, _: u64) -> (Request, Expected) {
+    // Many requests share the key 0, so that they continue one export. There are more keys than a node may keep open.
     let key = *pick(&mut world.rng, &[0, 0, 0, 0, 1, 2, 3, 4, 5]);
     let begin = ExportRequest::Begin { includes: LogIndex::new(world.rng.below(30)) };
     let read = ExportRequest::Read(*pick(&mut world.rng, &[0, 0, 1, 2, u64::MAX]));
@@ -276,6 +289,7 @@ fn evict(world: &mut World, receiver: u64) -> (Request, Expected) {
 fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
     let session_count = *pick(&mut world.rng, &[0, 1, ENDED_SESSIONS_MAX + 1]);
     let sessions = vec![world.checker.sessions.first().copied().unwrap_or_default(); session_count];
+    // The number of a variant of `Release`: at the expiry of the session, or at once.
     let release = world.rng.below(2);
     let expected = if session_count > ENDED_SESSIONS_MAX { Expected::Rejection } else { Expected::Anything };
     (envelope::request(envelope::END_SESSIONS, &(sessions, release)), expected)
@@ -293,7 +307,7 @@ fn random_principal(world: &mut World) -> Principal {
         principal_named("client"),
         principal_named("shop.client"),
         principal_named("shop.client"),
-        Caller::Node(node_id(1)).into(),
+        Caller::Node(node_id(CALLING_MEMBER)).into(),
         Caller::Node(node_id(NON_MEMBER)).into(),
     ];
     *pick(&mut world.rng, &principals)

@@ -31,13 +31,21 @@ const REPLAYABLE_MAX: usize = 200;
 /// Maximum number of damaged ranges that a node remembers.
 const DAMAGED_RANGES_MAX: u64 = 16_384;
 
-/// Limit on the size of the state that every state of a run stays below.
+/// Number of ticks at the start of most runs in which a node is asked to create a topic and records.
+const POPULATING_TICKS: usize = 30;
+/// Maximum number of messages in one replay.
+const REPLAYED_MAX: usize = 20;
+/// Rate at which a scrub reads.
+const SCRUB_BYTES_PER_SECOND: u64 = 1 << 28;
+
+/// A size that the state machine never reaches in a run.
 const SUFFICIENT_STATE_BYTES: u64 = 1 << 20;
 
 pub(super) struct Run<'a> {
     world: &'a mut World,
+    /// Whether random faults happen. They end when the run heals.
     has_faults: bool,
-    /// The node that has an outage, and the kind of that outage.
+    /// The node that has an outage, and the kind of that outage; `None` if no node has one.
     outage: Option<(u64, Outage)>,
     /// Earlier messages, for replays.
     replayable_messages: Vec<ReplayableMessage>,
@@ -61,14 +69,18 @@ enum Outage {
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Requests,
+    /// The world takes single random steps, as it does for a fuzzer's tape.
     Steps,
+    /// A few ticks pass.
     Wait,
+    /// The current outage ends, and mostly another one begins.
     Outage,
     Replay,
     Damage,
     StrayInput,
     Restart,
     Leave,
+    /// The clock jumps by seconds or minutes, as if all processes had been paused.
     Pause,
     Flood,
 }
@@ -80,7 +92,7 @@ impl Run<'_> {
 
     pub(super) fn run_seed(&mut self) {
         if self.world.rng.chance(3, 4) {
-            for node in (1..=NODE_COUNT).cycle().take(30) {
+            for node in (1..=NODE_COUNT).cycle().take(POPULATING_TICKS) {
                 requests::populate(self.world, node);
                 self.tick();
             }
@@ -195,6 +207,7 @@ impl Run<'_> {
         self.has_faults && self.world.rng.chance(1, one_in)
     }
 
+    /// Delivers a message. With a fault, forged variants arrive before it, and it is kept for replays.
     fn deliver(&mut self, from: u64, to: u64, message: Message) {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.has_fault_one_in(if is_frequent { 20 } else { 3 }) {
@@ -218,7 +231,8 @@ impl Run<'_> {
             return self.world.handle_and_drain(node, job.run());
         };
         drop(job);
-        for _ in 0..=self.world.below(2) {
+        let report_count = 1 + self.world.below(2);
+        for _ in 0..report_count {
             self.world.processes.handle(node, failure_report.clone().into());
         }
         self.world.drain(node);
@@ -226,7 +240,7 @@ impl Run<'_> {
 
     /// Delivers earlier messages again: as they were, from a node that is no member, or to the wrong node.
     fn replay(&mut self, wrong_node: u64) {
-        for _ in 0..self.replayable_messages.len().min(20) {
+        for _ in 0..self.replayable_messages.len().min(REPLAYED_MAX) {
             let ReplayableMessage { mut from, mut to, message } =
                 pick(&mut self.world.rng, &self.replayable_messages).clone();
             let misdirection_roll = self.world.below(4);
@@ -260,7 +274,12 @@ impl Run<'_> {
         }
         world.disk(node).scrub_findings.wants_snapshot = world.rng.chance(1, 4);
         world.disk(node).scrub_findings.is_snapshot_damaged = world.rng.chance(1, 4);
-        world.submit(node, Caller::Operator.into(), Request::scrub_rate(1 << 28), Expected::Anything);
+        world.submit(
+            node,
+            Caller::Operator.into(),
+            Request::scrub_rate(SCRUB_BYTES_PER_SECOND),
+            Expected::Anything,
+        );
     }
 
     /// Passes an input about a read or a partition that the node does not know.
@@ -278,7 +297,7 @@ impl Run<'_> {
         self.world.handle_and_drain(node, input.into());
     }
 
-    /// Exceeds a large, fixed limit of the leader. That is slow, so most calls do nothing.
+    /// Exceeds one of the leader's limits that cannot be configured. That is slow, so most calls do nothing.
     fn flood(&mut self) {
         let Some(leader) = self.leader() else { return };
         let world = &mut *self.world;
@@ -329,7 +348,7 @@ impl Run<'_> {
         }
         let are_all_answered = self.run_until(|run| run.world.checker.pending.is_empty());
         assert!(are_all_answered, "requests have no reply: {:?}", self.world.checker.pending);
-        // A node cannot catch up with a state above its limit, so the operator raises a small one.
+        // A node cannot install a snapshot above `snapshot_state_bytes_max`, so the operator raises that limit.
         if self.world.settings.limits.snapshot_state_bytes_max < SUFFICIENT_STATE_BYTES {
             self.world.settings.limits.snapshot_state_bytes_max = SUFFICIENT_STATE_BYTES;
             for node in 1..=NODE_COUNT {

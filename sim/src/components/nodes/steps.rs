@@ -71,7 +71,8 @@ impl World {
 
     /// Flips one or two bits.
     fn corrupt(&mut self, bytes: &mut [u8]) {
-        for _ in 0..=self.below(2) {
+        let flip_count = 1 + self.below(2);
+        for _ in 0..flip_count {
             let position = self.below(bytes.len());
             let bit = self.below(8);
             bytes[position] ^= 1 << bit;

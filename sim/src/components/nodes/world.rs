@@ -27,6 +27,7 @@ const WARM_UP: Duration = Duration::from_millis(350);
 
 pub(super) struct World {
     pub(super) rng: Stream,
+    /// The running processes. Here and in the maps below, the key is the number of a node.
     pub(super) processes: Processes<u64, Application>,
     pub(super) backlogs: SortedMap<u64, Backlog>,
     disks: SortedMap<u64, Disk>,
@@ -147,7 +148,7 @@ impl World {
         }
     }
 
-    /// Completes the next task of a node's store, or else its next job.
+    /// Completes the next task of a node's store, or else its next job. If `fails` is set, the disk fails meanwhile.
     pub(super) fn complete_next(&mut self, node: u64, fails: bool) {
         self.disk(node).is_failing = fails;
         let result = match self.backlog(node).tasks.pop_front() {
@@ -192,7 +193,7 @@ impl Driver for World {
         &mut self.processes
     }
 
-    /// Checks the invariants of a node after its last output.
+    /// Returns the next output of a node. If there is none, checks the node's invariants.
     fn poll(&mut self, node: u64) -> Option<NodeOutput> {
         let machine = &mut self.processes.process_mut(node).machine;
         let output = machine.poll();
@@ -202,7 +203,7 @@ impl Driver for World {
         output
     }
 
-    /// Restarts a node that has halted.
+    /// Carries out and checks an output. A node that stops is restarted.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn handle_output(&mut self, node: u64, output: NodeOutput) {
         match output {

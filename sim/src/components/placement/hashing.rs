@@ -79,6 +79,7 @@ impl Members {
         let new_nodes: Vec<RingNode> = (0..rng.between(1, 3)).map(|_| random_node(rng)).collect();
         let mut nodes = self.nodes.clone();
         let mut rendezvous = self.rendezvous.clone();
+        // The nodes are added one by one to copies. The ring must add all of them, or fail with the first error.
         let expected = new_nodes.iter().try_for_each(|node| {
             let is_valid = node.weight > 0 && !nodes.contains_key(&node.id);
             if is_valid {
@@ -123,7 +124,8 @@ impl Members {
         }
     }
 
-    /// A node never ranks behind one with a lower score and no more weight, and other nodes do not affect their order.
+    /// Checks that a node ranks before one with a higher score only if it has more weight, and that a membership change
+    /// keeps the order of the other nodes.
     fn check_rendezvous(&self, key: u64, replica_count: usize, previous: &Members) {
         let mut ranking = self.rendezvous.replicas(key, usize::MAX, RackPolicy::Ignore);
         assert_eq!(ranking.len(), self.nodes.len());
@@ -214,8 +216,10 @@ fn random_key(rng: &mut Stream) -> u64 {
     if rng.chance(1, 2) {
         return rng.draw();
     }
-    let position = hash::point(hash::node(&random_id(rng)), 0).wrapping_add(rng.below(3)).wrapping_sub(1);
-    // This inverts the finalizer of MurmurHash3.
+    let first_point = hash::point(hash::node(&random_id(rng)), 0);
+    // The position is that point, or one before or after it.
+    let position = first_point.wrapping_add(rng.below(3)).wrapping_sub(1);
+    // `hash::place` is the finalizer of MurmurHash3. Inverting it gives the key at that position.
     let mut key = position ^ (position >> 33);
     for inverse in [0x9CB4_B2F8_1293_37DB, 0x4F74_430C_22A5_4005] {
         key = key.wrapping_mul(inverse);

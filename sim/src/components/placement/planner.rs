@@ -21,6 +21,7 @@ pub(super) fn vary(rng: &mut Stream, nodes: &mut Vec<PlanNode>, placements: &mut
             node.capacity = rng.chance(1, 2).then(|| u32::try_from(rng.below(12)).expect("small"));
         }
     }
+    // A thousand leaving nodes, each in a rack of its own, add too many racks for the exact search.
     if placements.len() >= 20 && rng.chance(1, 16) {
         for id in (100..1100).filter_map(NodeId::new) {
             let rack = Some(format!("rack{id}"));

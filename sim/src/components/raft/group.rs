@@ -30,7 +30,7 @@ pub(super) struct Group {
     pub(super) members: Vec<Member>,
     /// Messages in flight, each with its sender.
     pub(super) wire: Vec<(NodeId, Message)>,
-    /// Slot of the member whose incoming messages are lost.
+    /// Slot of the member whose incoming messages are lost; `None` if no member is isolated.
     pub(super) isolated_slot: Option<usize>,
     /// Leader of each term (Raft §5.2).
     leaders: SortedMap<Term, NodeId>,
@@ -47,15 +47,18 @@ pub(super) struct Group {
     /// Whether a message was falsified. From then on, the members need not agree.
     pub(super) has_forged: bool,
     pub(super) verbose: bool,
+    /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
 }
 
 impl Group {
     pub(super) fn new(mut rng: Stream, membership: &Membership, settings: &Settings) -> Group {
+        // `BIRTH` is the position at which the log of every new group begins.
         let snapshot = Snapshot { at: BIRTH, membership: membership.clone(), state: Bytes::new() };
         let hard_state = HardState { term: BIRTH.term, vote: None, commit: BIRTH.index };
         let disk = Recovered { snapshot, hard_state, entries: Vec::new() };
-        let start_member = |id| Member::start(id, 1, disk.clone(), Instant::ORIGIN, settings);
+        let first_boot = 1;
+        let start_member = |id| Member::start(id, first_boot, disk.clone(), Instant::ORIGIN, settings);
         Group {
             forges_messages: rng.chance(1, 4),
             fault_level: below(&mut rng, FAULT_LEVEL_MAX + 1),
@@ -74,6 +77,7 @@ impl Group {
         }
     }
 
+    /// Draws from `0..bound`.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         below(&mut self.rng, bound)
     }
@@ -193,6 +197,7 @@ impl Group {
 
     /// Sends a proposal of a client, mostly to a leader.
     pub(super) fn propose(&mut self, slot: usize) {
+        // Three of four proposals go to a leader, if there is one.
         let prefers_leader = self.last_request_number % 4 != 3;
         let slot = match self.members.iter().position(Member::is_leader) {
             Some(leader) if prefers_leader => leader,
@@ -265,6 +270,7 @@ impl Group {
             Output::ReadLost { round } => {
                 _ = member.pending_reads.remove(&round).expect("a read round has one reply")
             }
+            // After a forged message, the rules below need not hold.
             Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_forged => {}
             Output::Standing(soft_state) => {
                 if soft_state.role == Role::Leader {
@@ -302,6 +308,7 @@ impl Group {
         }
     }
 
+    /// Checks that an applied entry is durable on a quorum and the same on all members, and records it as committed.
     fn check_applied(&mut self, entry: Entry) {
         let storing_members =
             self.members.iter().filter(|member| member.has_stored(&entry)).map(|member| member.id).collect();

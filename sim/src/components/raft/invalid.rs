@@ -20,6 +20,8 @@ const INDEX_AND_TERM_MAX: u64 = 1 << 60;
 const EXCESSIVE_TERM_JUMP: u64 = 1 << 21;
 /// Length of the context of a heartbeat that cannot be decoded.
 const MALFORMED_CONTEXT_BYTES: usize = 1;
+/// Length of a context that can be decoded.
+const VALID_CONTEXT_BYTES: usize = 24;
 
 impl Group {
     pub(super) fn offer_invalid_input(&mut self) {
@@ -54,6 +56,8 @@ impl Group {
         self.position_near(Position { index: raft.indexes().last, term: raft.standing().term })
     }
 
+    /// Draws a message, and checks that the member rejects it if it is invalid. A plausible message is a forgery, and is
+    /// delivered only in runs that allow forgeries.
     fn offer_message(&mut self, slot: usize) {
         let from = pick(&mut self.rng, &self.members).id;
         let body = self.random_body(slot);
@@ -88,7 +92,8 @@ impl Group {
         let commit_position = self.random_position(slot);
         let ballot = Ballot { last: at, commit: commit_position, transfer: self.rng.chance(1, 2) };
         let verdict = Verdict { granted: self.rng.chance(1, 2), commit: commit_position };
-        let context = Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, 24])]);
+        let context =
+            Bytes::from(vec![0; *pick(&mut self.rng, &[0, MALFORMED_CONTEXT_BYTES, VALID_CONTEXT_BYTES])]);
         let commit = commit_position.index;
         match self.below(13) {
             0 => Body::AppendAccepted { index: at.index, commit },
@@ -127,6 +132,7 @@ impl Group {
         let Some(leader) = raft.standing().leader else { return };
         let is_from_current_leader = leader != *id && term == raft.standing().term;
         let is_admissible = is_valid && is_from_current_leader;
+        // Between the commit index and the last index, either result is allowed.
         if raft.admit_snapshot(leader, term, at, &membership).is_ok() {
             assert!(
                 is_admissible && at.index > raft.indexes().commit,
@@ -153,6 +159,7 @@ impl Group {
             1 => disk.hard_state.commit = self.random_position(slot).index,
             2 => disk.hard_state.term = self.random_position(slot).term,
             _ => {
+                // The number after that of the last entry selects the snapshot.
                 let entry_number = self.below(disk.entries.len() + 1);
                 let at = match disk.entries.get_mut(entry_number) {
                     Some(entry) => &mut entry.at,
@@ -168,7 +175,8 @@ impl Group {
         let is_valid = is_membership_consistent && has_valid_log && disk.snapshot.membership.has_known(id);
         assert_eq!(disk.clone().check(id).is_ok(), is_valid, "recovery from {disk:?}");
         if is_valid {
-            Member::start(id, 1, disk, now, &self.settings).raft.assert_invariants();
+            let boot = 1;
+            Member::start(id, boot, disk, now, &self.settings).raft.assert_invariants();
         } else {
             self.marks.add(Mark::RejectedState, 1);
         }

@@ -15,6 +15,7 @@ use crate::kit::runtime::choice::pick;
 enum Status {
     Voter,
     Learner,
+    /// Suspended in this term. The node may return as a learner in a later term.
     Suspended(Term),
     Removed,
 }
@@ -66,6 +67,7 @@ pub(super) fn random_change(rng: &mut Stream, highest_id: u64) -> Change {
 
 /// Draws a membership as a disk or a peer may present it, and returns whether it is consistent.
 pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) {
+    // With node 1, 63 other voters just fit into a membership. 65 are too many.
     let other_voter_count = *pick(rng, &[0, 1, 1, 2, 63, 65]);
     // These flags select the lists that contain node 1.
     let is_voter = rng.chance(1, 3);
@@ -87,6 +89,7 @@ pub(super) fn random_decoded_membership(rng: &mut Stream) -> (Membership, bool) 
         .into_iter()
         .filter(|is_set| *is_set)
         .count();
+    // An outgoing voter cannot be a learner yet, and only an outgoing voter can be demoted.
     let is_consistent_with_outgoing = if is_outgoing { !is_learner } else { !is_demoted };
     let has_valid_size = (is_voter || other_voter_count > 0) && other_voter_count < MEMBERS_MAX;
     let is_consistent = status_count <= 1 && is_consistent_with_outgoing && has_valid_size;
@@ -104,6 +107,7 @@ pub(super) fn check_changes(rng: &mut Stream) {
     for round in 8..48 {
         let change = random_change(rng, 2 * size);
         let term = Term::new(round / 8);
+        // `Leave` ends a joint membership. `None` stands for an invalid change.
         let expected_model = match &change {
             Change::Leave if outgoing_voters.is_some() => Some(model.clone()),
             Change::Steps(steps) if outgoing_voters.is_none() => after(&model, steps, term),

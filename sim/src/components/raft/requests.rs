@@ -13,6 +13,8 @@ use crate::cluster::world::identities::node_id;
 
 /// Maximum number of rounds without faults until every member has applied a new entry.
 const HEALING_ROUNDS_MAX: usize = 300;
+/// Number of steps in each of these rounds.
+const STEPS_PER_HEALING_ROUND: usize = 50;
 
 impl Group {
     /// Passes a drawn input to a member. Its outputs may wait until it has received further inputs.
@@ -26,7 +28,8 @@ impl Group {
         // The highest of these IDs belongs to no member.
         let peer = node_id(self.rng.between(1, to_u64(member_count) + 2));
         match self.below(40) {
-            // A joint membership is brief, so its leader would otherwise hardly ever change.
+            // A joint membership is brief, so its leader would otherwise hardly ever change. If the guard fails, the
+            // arms below take these numbers.
             0..=19 if self.members[slot].raft.membership().is_joint() && self.rng.chance(1, 2) => {
                 self.step_down(slot)
             }
@@ -153,14 +156,11 @@ impl Group {
             while !self.members[slot].snapshot_recipients.is_empty() {
                 self.transfer_snapshot(slot);
             }
-            for _ in 0..50 {
+            for _ in 0..STEPS_PER_HEALING_ROUND {
                 self.step_without_faults();
             }
-            if self
-                .membership()
-                .members()
-                .all(|id| self.members[slot_of(id)].applied > applied_before_healing)
-            {
+            let has_progressed = |id| self.members[slot_of(id)].applied > applied_before_healing;
+            if self.membership().members().all(has_progressed) {
                 self.marks.add(Mark::Healed, 1);
                 return;
             }

@@ -65,6 +65,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
 struct World {
     rng: Stream,
     verbose: bool,
+    /// How often each rare situation has occurred.
     marks: MarkCounts,
     now: Instant,
     /// The system clock.
@@ -80,11 +81,13 @@ struct World {
     settings: Settings,
     /// Whether the cluster has an ID, so that it accepts opaque batches.
     has_cluster_id: bool,
+    /// The machine under test.
     replicas: Replicas,
     /// The log with all changes that the node has requested.
     log: Log,
     /// The log with only the changes that are durable.
     durable_log: Log,
+    /// What completed writes have stored. Reads and restarts use it, whereas the two logs above are models for the checks.
     disk: Logs<Bytes>,
     /// Changes that wait for the next write.
     unwritten_changes: Vec<Change>,
@@ -152,15 +155,16 @@ impl World {
         self.begin_node_epoch();
         self.create_topic();
         // A busy node handles many inputs before it gets to a partition.
-        let settles_one_in = self.pick(&[1, 2, 30]);
+        let steps_per_settling = self.pick(&[1, 2, 30]);
         for _ in 0..STEPS {
             self.step();
-            if self.rng.chance(1, settles_one_in) {
+            if self.rng.chance(1, steps_per_settling) {
                 self.settle();
             }
             self.drain();
             self.replicas.assert_invariants();
         }
+        // Without faults, all requests must get their replies, and all records must expire.
         self.elect(NODE_UNDER_TEST);
         for _ in 0..4 {
             self.finish_work();
@@ -206,6 +210,7 @@ impl World {
             WallSeconds(WALL_START_SECONDS).plus(self.now.saturating_since(Instant::ORIGIN));
         self.wall_clock =
             WallSeconds(self.pick(&[0, true_time - 5000, true_time - 70, true_time, true_time + 5000]));
+        // No time passes, but the replicas learn of the new wall clock.
         self.advance_seconds(0);
     }
 

@@ -39,7 +39,7 @@ impl World {
                 Output::Reply { request, answer } => self.check_reply(*request, answer),
                 Output::Read { id, read } => {
                     let is_executed_now = self.rng.chance(1, 2);
-                    let result = is_executed_now.then(|| self.disk.read(read));
+                    let result = if is_executed_now { Some(self.disk.read(read)) } else { None };
                     self.pending_reads.push(PendingRead { id: *id, read: *read, result });
                 }
             }
@@ -88,7 +88,9 @@ impl World {
 
     /// Completes all pending writes, reads and proposals.
     pub(super) fn finish_work(&mut self) {
-        for _ in 0..self.pending_reads.len() + 3 {
+        // Each round completes one read. The extra rounds are for the writes and proposals that follow.
+        let round_count = self.pending_reads.len() + 3;
+        for _ in 0..round_count {
             self.settle();
             self.write();
             self.complete_read();
@@ -117,6 +119,7 @@ impl World {
         self.enter_node_epoch(node_epoch);
     }
 
+    /// Registers the running process anew, which gives it a new node epoch.
     pub(super) fn begin_node_epoch(&mut self) {
         let node_epoch = self.register(NODE_UNDER_TEST);
         self.enter_node_epoch(node_epoch);
@@ -128,6 +131,7 @@ impl World {
         self.replicas.observe(self.now, &self.metadata, &hosted_partitions);
     }
 
+    /// Registers and unfences a node, and returns its new node epoch.
     pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
         let known_epoch = self.metadata.node(node).map(|record| record.epoch);
         if known_epoch.is_some() {
@@ -165,7 +169,7 @@ impl World {
         self.apply_metadata(&command).expect("the command names the current session");
     }
 
-    /// Makes a node the leader, and then shows the replicas the metadata from before that.
+    /// Makes a node the leader. The replicas then also get the metadata from before the election, and must ignore it.
     pub(super) fn elect(&mut self, leader: NodeId) {
         let other_node = if leader == NODE_UNDER_TEST { PEER } else { NODE_UNDER_TEST };
         let stale_metadata = self.metadata.clone();
@@ -212,7 +216,7 @@ impl World {
         self.observe();
     }
 
-    /// Deletes the topic, and creates it again. The process may learn of the deletion only in a new session.
+    /// Deletes the topic, and creates it again. The process may learn of the deletion only in a new node epoch.
     pub(super) fn replace_topic(&mut self) {
         self.apply_metadata(&Command::DeleteTopic { topic: self.partition.topic }).expect("the topic exists");
         if self.rng.chance(1, 2) {
@@ -237,6 +241,7 @@ impl World {
         result
     }
 
+    /// Passes the current metadata to the replicas.
     fn observe(&mut self) {
         self.replicas.observe(self.now, &self.metadata, &BTreeSet::from([self.partition]));
     }

@@ -18,6 +18,7 @@ impl World {
         Offset::new(lowest_offset).plus(self.rng.below(self.log.end.value() - lowest_offset + 2))
     }
 
+    /// Sends a fetch to the node, rarely in the node's own name.
     pub(super) fn fetch(&mut self) {
         let at = if self.rng.chance(1, 3) { self.log.end } else { self.random_offset() };
         let previous_offset = at.value().checked_sub(1).map(Offset::new);
@@ -54,6 +55,7 @@ impl World {
         let Some((_, fetch)) = self.replica().fetch() else { return };
         let answer = match self.rng.below(40) {
             0 => Answer::OutOfRange { start: self.random_offset() },
+            // The offsets of a log that starts here would soon overflow.
             1 if self.rng.chance(1, 10) => Answer::OutOfRange { start: Offset::new(u64::MAX - 5) },
             _ if fetch.at == LOG_START_QUERY => Answer::OutOfRange { start: self.log.start },
             2..7 => {
@@ -116,6 +118,7 @@ impl World {
             2 => batch.epoch = epoch.next(),
             3 => batch.epoch = LeaderEpoch::default(),
             4 => batch.records = self.flip_bit(&batch.records),
+            // The batch is from the past, by amounts around the allowed clock skew of 60 s.
             5..10 => batch.time.0 = batch.time.0.saturating_sub(self.pick(&[1, 60, 61, 5000])),
             _ => {}
         }

@@ -16,6 +16,8 @@ use super::{Mark, NODE_UNDER_TEST, World};
 /// Number of producers that a partition is documented to remember.
 const PRODUCERS_MAX: u64 = 4096;
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of the format of the opaque batches.
+const OPAQUE_FORMAT: u8 = 1;
 /// Length of the checksum with which encoded records begin.
 const CHECKSUM_BYTES: usize = 8;
 
@@ -64,7 +66,7 @@ impl World {
             produce.acks = self.pick(&[Acks::None, Acks::Leader]);
         }
         if self.rng.chance(1, 8) {
-            produce.records = OpaqueBatch::new(1, count, produce.records).encode();
+            produce.records = OpaqueBatch::new(OPAQUE_FORMAT, count, produce.records).encode();
         }
         match self.rng.below(20) {
             0 => produce.count = self.pick(&[0, count - 1, count + 1, u32::MAX]),
@@ -103,6 +105,7 @@ impl World {
         (count, records::encode(&Vec::from_iter((0..count).map(random_record))))
     }
 
+    /// Draws a producer with a sequence number near its next one, or `None` for a producer that is not idempotent.
     pub(super) fn random_producer_sequence(&mut self) -> Option<Stamp> {
         let producer = ProducerId::new(self.rng.below(3));
         let next_sequence = self.log.next_sequences.get(&producer).copied().unwrap_or_default();
@@ -144,7 +147,7 @@ impl World {
         self.marks.add(Mark::Busy, u64::from(is_full));
     }
 
-    /// Lets new producers write to a new topic, in a few runs more than a partition remembers.
+    /// Lets new producers write to a new topic. In a few runs, there are more of them than a partition remembers.
     pub(super) fn flood_with_producers(&mut self) {
         self.replace_topic();
         self.elect(NODE_UNDER_TEST);
@@ -185,7 +188,13 @@ impl World {
         self.last_request_id = self.last_request_id.next();
         self.print_event(&(self.last_request_id, &partition_request));
         self.pending_requests.insert(self.last_request_id, partition_request.clone());
-        self.replicas.handle_ask(self.now, self.last_request_id, (self.partition, None), partition_request);
+        let leader_epoch = None;
+        self.replicas.handle_ask(
+            self.now,
+            self.last_request_id,
+            (self.partition, leader_epoch),
+            partition_request,
+        );
         for output in self.drain() {
             if let Output::Reply { answer: Err(error), .. } = output {
                 return Some(error);

@@ -24,13 +24,16 @@ impl World {
         let loses_rejoining_replica = self.rng.chance(1, 3);
         self.wire.clear();
         self.is_fault_free = true;
+        // The value of the record of `PRODUCE_ROUND`; `None` if that round has no leader.
         let mut final_value = None;
         for round in 0..ROUNDS {
             self.restart_all();
             if round == PRODUCE_ROUND
                 && let Some(leader) = self.partition_record().leader
             {
-                self.produce(host_of(leader), Acks::All, 1, Duration::from_secs(3600));
+                let record_count = 1;
+                let timeout = Duration::from_secs(3600);
+                self.produce(host_of(leader), Acks::All, record_count, timeout);
                 final_value = Some(self.last_value);
             }
             for host in 0..self.hosts.len() {
@@ -88,6 +91,7 @@ impl World {
         }
     }
 
+    /// Makes all nodes except the absent one active, and lets all apply the latest view.
     fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
             if self.absent_host == Some(host) {

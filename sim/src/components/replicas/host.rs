@@ -33,6 +33,7 @@ const RECORD_BYTES: usize = 8;
 /// The log of a replica, as its disk stores it.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Log {
+    /// Offset of the first record.
     pub(super) start: u64,
     pub(super) records: Vec<Record>,
 }
@@ -123,10 +124,11 @@ pub(super) struct Host {
     /// Number of the process on this node.
     pub(super) boot: u64,
     pub(super) is_up: bool,
-    /// Session of the process, if it has registered.
+    /// Node epoch of the running process; `None` if no process runs, or it has not registered yet.
     pub(super) node_epoch: Option<NodeEpoch>,
     /// Index of the metadata view that the node has applied.
     pub(super) applied_view: usize,
+    /// `None` unless a registered process runs, and its view gives it a replica.
     pub(super) replica: Option<Replica>,
     /// Log as the process sees it.
     pub(super) log: Log,

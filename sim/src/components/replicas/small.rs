@@ -180,7 +180,9 @@ impl SmallWorld for Small {
         match *event {
             Event::Produce(host) => {
                 remaining.records -= 1;
-                world.produce(host, Acks::All, 1, Duration::from_secs(3600));
+                let record_count = 1;
+                let timeout = Duration::from_secs(3600);
+                world.produce(host, Acks::All, record_count, timeout);
             }
             Event::Fetch(host) => world.fetch(host),
             Event::Deliver(packet_hash) | Event::Repeat(packet_hash) => {
@@ -200,7 +202,8 @@ impl SmallWorld for Small {
             }
             Event::LoseDisk(host) => {
                 remaining.disks -= 1;
-                world.replace_disk(host, 0);
+                let empty_log_end = 0;
+                world.replace_disk(host, empty_log_end);
             }
             Event::Restart(host) => world.start_and_register(host),
             Event::Fence(host) => {

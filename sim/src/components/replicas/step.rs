@@ -27,6 +27,7 @@ impl World {
     pub(super) fn step(&mut self) {
         let host = below(&mut self.rng, self.hosts.len());
         match self.rng.below(100) {
+            // If the guard of an arm fails, the next arm with the same number applies, or nothing happens.
             0..=10 if self.elects_uncleanly && self.partition_record().leader.is_none() => {
                 self.elect_uncleanly(host)
             }
@@ -47,7 +48,7 @@ impl World {
             96 if !self.spares_leader || self.rng.chance(1, 10) => self.elect_another(),
             97 => self.start_or_cancel_reassignment(),
             98 if !self.should_spare(host) => self.reconfigure_or_shut_down(host),
-            99 => self.trim(host),
+            99 => self.maybe_trim(host),
             _ => {}
         }
     }
@@ -88,9 +89,16 @@ impl World {
         let records: Bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
         let deadline = self.now + timeout;
         let count = u32::try_from(count).expect("a few");
-        let stamp = None;
         let time = WallSeconds::default();
-        replica.produce(Produce { request: request_id, acks, until: deadline, count, stamp, time, records });
+        replica.produce(Produce {
+            request: request_id,
+            acks,
+            until: deadline,
+            count,
+            stamp: None,
+            time,
+            records,
+        });
         if acks != Acks::None {
             self.pending_produces.insert(request_id, PendingProduce { host, acks, values });
         }
@@ -155,6 +163,7 @@ impl World {
         match packet {
             Packet::Fetch { from, to, fetch } => {
                 let follower = self.hosts[from].node;
+                // With faults, a response may carry no record, although the leader has some.
                 let records_max = if self.is_fault_free { 3 } else { to_usize(self.rng.below(4)) };
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
@@ -167,9 +176,9 @@ impl World {
                 if !is_refused {
                     host.answered_fetch_epochs.insert(follower, fetch.leader_epoch);
                 }
-                let has_records = matches!(fetched.answer, Answer::Matches { .. });
+                let logs_match = matches!(fetched.answer, Answer::Matches { .. });
                 let records =
-                    if has_records { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
+                    if logs_match { host.log.read(fetch.at.value(), records_max) } else { Vec::new() };
                 self.send(Packet::Fetched { to: from, fetched, records });
                 self.drain(to);
             }
@@ -178,12 +187,13 @@ impl World {
                 let Some(replica) = &mut host.replica else { return };
                 let last_record =
                     host.log.end().checked_sub(1).and_then(|last_offset| host.log.at(last_offset));
+                // The follower's log has changed since the fetch if it now ends in another epoch.
                 let is_stale = match (last_record, fetched.fetch.last_epoch) {
                     (Some(last_record), Some(fetch_last_epoch)) => last_record.epoch != fetch_last_epoch,
                     _ => false,
                 };
-                let is_used = replica.fetched(&fetched, records);
-                assert!(!(is_used && is_stale), "a response for another log is used");
+                let is_accepted = replica.fetched(&fetched, records);
+                assert!(!(is_accepted && is_stale), "a response for another log is used");
                 self.drain(to);
             }
             Packet::Alter(alteration) => {
@@ -215,6 +225,7 @@ impl World {
                 let node_id = state.node;
                 self.print_event(|| format!("  node {node_id} has synced up to {synced_end}"));
             }
+            // No sync is in progress, so one begins.
             None if state.is_dirty => {
                 let high_watermark = replica.high_watermark().value();
                 state.pending_sync =
@@ -262,7 +273,7 @@ impl World {
         }
     }
 
-    /// Returns a host that a leader wants to put in sync, by a proposal in flight.
+    /// Returns the first host that a proposal in flight adds to the ISR, if that host is up.
     fn proposed_isr_member(&self) -> Option<usize> {
         let is_outside_isr = |node: &NodeId| !self.partition_record().in_sync.contains(node);
         let proposed_node = self.wire.iter().find_map(|packet| match &**packet {
@@ -303,6 +314,7 @@ impl World {
         self.register(host);
     }
 
+    /// Elects a random follower in the ISR, or the preferred replica if there is none.
     fn elect_another(&mut self) {
         let record = self.partition_record();
         let followers: Vec<NodeId> =
@@ -370,26 +382,28 @@ impl World {
         if record.state != NodeState::Active {
             return;
         }
-        let epoch = record.epoch;
-        let seen = record.changed;
+        let shutdown = Command::BeginShutdown { node, epoch: record.epoch, seen: record.changed };
         if self.rng.chance(1, 3) {
-            let _ = self.commit_metadata(Command::BeginShutdown { node, epoch, seen });
+            let _ = self.commit_metadata(shutdown);
         }
     }
 
-    fn trim(&mut self, host: usize) {
+    /// Deletes a random prefix of the committed records in one case of four, as retention would.
+    fn maybe_trim(&mut self, host: usize) {
         let Some(replica) = &self.hosts[host].replica else { return };
         if self.rng.chance(1, 4) {
-            let end = replica.high_watermark().value();
-            // A queue is trimmed up to its end.
-            let start = if self.rng.chance(1, 3) { end } else { self.rng.below(end + 1) };
+            let high_watermark = replica.high_watermark().value();
+            // An application that uses the partition as a queue deletes all committed records.
+            let start =
+                if self.rng.chance(1, 3) { high_watermark } else { self.rng.below(high_watermark + 1) };
             self.trim_to(host, start);
         }
     }
 
-    pub(super) fn trim_to(&mut self, host: usize, start: u64) {
+    /// Asks a replica to delete the records before an offset, and remembers those that it deletes.
+    pub(super) fn trim_to(&mut self, host: usize, requested_start: u64) {
         let Some(replica) = &mut self.hosts[host].replica else { return };
-        let start = replica.trim(Offset::new(start)).value();
+        let start = replica.trim(Offset::new(requested_start)).value();
         let log = &self.hosts[host].log;
         self.deleted_records.extend((log.start..start).filter_map(|offset| log.at(offset)));
         self.drain(host);

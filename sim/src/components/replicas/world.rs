@@ -58,16 +58,20 @@ pub(super) enum Packet {
     },
 }
 
+/// Index of the view in which the topic has just been created.
+const FIRST_VIEW: usize = 0;
 /// The `min_in_sync` of the clusters without random events.
 const SCRIPTED_MIN_IN_SYNC: u16 = 2;
-/// Number of disks that these clusters may lose.
+/// Number of disks that a cluster without random events may lose.
 const SCRIPTED_DISK_LOSSES: u64 = 1;
 
 /// A producer's request that has not been answered.
 #[derive(Clone)]
 pub(super) struct PendingProduce {
+    /// Index of the host that has received the request.
     pub(super) host: usize,
     pub(super) acks: Acks,
+    /// Values of its records, in order.
     pub(super) values: Vec<u64>,
 }
 
@@ -82,7 +86,9 @@ pub(super) struct World {
     pub(super) partition: PartitionId,
     /// Views of the partition, one after each command that changed the metadata.
     pub(super) views: Vec<Shared<View>>,
+    /// The nodes in the order of their IDs. A variable `host: usize` is an index into this list.
     pub(super) hosts: Vec<Shared<Host>>,
+    /// Messages in flight.
     pub(super) wire: Vec<Shared<Packet>>,
     /// Copies of messages that are delayed for a long time.
     pub(super) delayed_copies: Vec<Packet>,
@@ -98,7 +104,7 @@ pub(super) struct World {
     pub(super) deleted_records: BTreeSet<Record>,
     /// Whether the operator forces unclean elections.
     pub(super) elects_uncleanly: bool,
-    /// Leader epoch of the last unclean election. Nothing is promised of what earlier leaders commit.
+    /// Leader epoch of the last unclean election. Records that leaders of earlier epochs commit may be lost.
     pub(super) last_unclean_epoch: LeaderEpoch,
     /// Values of the records that all replicas in sync acknowledged, by offset.
     pub(super) acknowledged: SortedMap<u64, u64>,
@@ -112,10 +118,11 @@ pub(super) struct World {
     pub(super) produce_results: Vec<(RequestId, Result<Offset, ProduceError>)>,
     /// Whether faults and elections mostly spare the leader.
     pub(super) spares_leader: bool,
-    /// Host that does not return when all other faults end.
+    /// Host that does not return when all other faults end; `None` if all return.
     pub(super) absent_host: Option<usize>,
     /// Whether all faults have ended.
     pub(super) is_fault_free: bool,
+    /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
     /// Hash of the effects so far.
     pub(super) trace: u64,
@@ -163,6 +170,7 @@ impl World {
             now: Instant::ORIGIN,
             metadata: Rc::default(),
             metadata_index: LogIndex::new(1),
+            // The ID of the topic is set below, when the topic is created.
             partition: PartitionId { topic: TopicId::new(0), number: 0 },
             views: Vec::new(),
             hosts: (1..=node_count).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
@@ -204,7 +212,7 @@ impl World {
         world.partition.topic = topic;
         world.record_view();
         for host in 0..world.hosts.len() {
-            world.apply_view(host, 0);
+            world.apply_view(host, FIRST_VIEW);
         }
         world
     }
@@ -237,6 +245,7 @@ impl World {
         self.commit_metadata(command).is_ok()
     }
 
+    /// Appends the current view of the partition to `views`, if the partition exists.
     fn record_view(&mut self) {
         let nodes: Vec<NodeId> = self.hosts.iter().map(|host| host.node).collect();
         let Some(view) = View::of(&self.metadata, self.partition, &nodes) else { return };
@@ -246,16 +255,16 @@ impl World {
             let previous_record = &previous_view.partition;
             let is_new_epoch = view.partition.leader_epoch > previous_record.leader_epoch;
             self.marks.add(Mark::LeaderChanged, u64::from(is_new_epoch));
-            let is_eligible =
+            let was_only_eligible =
                 previous_record.in_sync.is_empty() && previous_record.eligible.contains(&leader);
-            self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && is_eligible));
+            self.marks.add(Mark::ElectedEligible, u64::from(is_new_epoch && was_only_eligible));
         }
         self.marks.add(Mark::Leaderless, u64::from(view.partition.leader.is_none()));
         self.print_event(|| format!("  view {}: {:?}", self.views.len(), view.partition));
         self.views.push(Shared::new(view));
     }
 
-    /// Returns the current record of the partition.
+    /// Returns the current entry of the partition in the metadata.
     pub(super) fn partition_record(&self) -> &Partition {
         self.metadata.partition(self.partition).expect("the topic stays")
     }
@@ -299,6 +308,7 @@ impl World {
                     state.log.trim(start.value());
                     state.is_dirty = true;
                 }
+                // The replica discards its log, and continues at `start`.
                 Effect::Restart(start) => {
                     state.log.records.clear();
                     state.log.start = start.value();
@@ -372,25 +382,23 @@ impl World {
     pub(super) fn fence(&mut self, host: usize, reason: FenceReason) {
         let node = self.hosts[host].node;
         let Some(record) = self.metadata.node(node) else { return };
-        let epoch = record.epoch;
-        let seen = record.changed;
-        let _ = self.commit_metadata(Command::FenceNode { node, epoch, seen, reason });
+        let command = Command::FenceNode { node, epoch: record.epoch, seen: record.changed, reason };
+        let _ = self.commit_metadata(command);
     }
 
+    /// Unfences a node, if it is fenced and its running process is the registered one.
     pub(super) fn unfence(&mut self, host: usize) {
         let node = self.hosts[host].node;
         let node_epoch = self.hosts[host].node_epoch;
         let Some(record) = self.metadata.node(node) else { return };
-        let epoch = record.epoch;
-        let seen = record.changed;
-        let state = record.state;
-        if node_epoch == Some(epoch) && state == NodeState::Fenced {
-            let _ = self.commit_metadata(Command::UnfenceNode {
+        if node_epoch == Some(record.epoch) && record.state == NodeState::Fenced {
+            let command = Command::UnfenceNode {
                 node,
-                epoch,
-                seen,
+                epoch: record.epoch,
+                seen: record.changed,
                 applied: self.metadata_index,
-            });
+            };
+            let _ = self.commit_metadata(command);
         }
     }
 
@@ -443,7 +451,7 @@ impl World {
         self.wire.push(Shared::new(packet));
     }
 
-    /// Prints what happens, if the run is narrated.
+    /// Prints what happens, if the run is verbose.
     pub(super) fn print_event(&self, text: impl FnOnce() -> String) {
         if self.verbose {
             println!("{}", text());

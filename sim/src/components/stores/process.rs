@@ -31,10 +31,11 @@ pub(super) struct Processes {
     disk: SimFolder,
     /// Generates the operations of the node, and knows what is durable.
     model: Life,
-    /// The batch that the last process had not finished.
+    /// The write that was in progress when the last process ended, if any. It may be on the disk or not.
     unacknowledged_step: Option<Step>,
     stats: Arc<CallStats>,
     verbose: bool,
+    /// How often each rare situation has occurred.
     pub(super) marks: components::MarkCounts,
 }
 
@@ -81,7 +82,7 @@ impl Processes {
     /// Runs all processes. Returns the broken rule, if any.
     pub(super) fn run(&mut self) -> Result<(), String> {
         for process_number in 0..PROCESS_COUNT {
-            let folder = self.start(process_number);
+            let folder = self.attach_process(process_number);
             self.run_process(process_number, &folder)?;
         }
         self.marks.add(Mark::MadeInAdvance, self.stats.started_jobs.load(Ordering::Relaxed));
@@ -90,7 +91,8 @@ impl Processes {
         Ok(())
     }
 
-    fn start(&mut self, process_number: u64) -> TurnFolder {
+    /// Draws the faults of the next process, and returns the directory through which it uses the disk.
+    fn attach_process(&mut self, process_number: u64) -> TurnFolder {
         self.disk.set_disk_faults(DiskFaults::default());
         let rng = &mut self.rng;
         let calls_max = 1 << rng.between(3, 12);
@@ -118,9 +120,11 @@ impl Processes {
                 return Err(format!("process {process_number}: {violation}"));
             }
             Err(ProcessError::Store(error)) if !folder.has_ended() => {
-                if self.stats.failed_syncs.load(Ordering::Relaxed) == failed_syncs_before {
+                let has_sync_failed = self.stats.failed_syncs.load(Ordering::Relaxed) != failed_syncs_before;
+                if !has_sync_failed {
                     return Err(format!("process {process_number} fails on a sound disk: {error}"));
                 }
+                // A process halts after a failed sync.
                 folder.folder.cut(Cut::Killed, &mut self.rng);
             }
             Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
@@ -137,7 +141,9 @@ impl Processes {
     fn open_and_operate(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
         // Each process has another salt.
         let salt = 77 + process_number;
-        let mut store = SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, |_| {})?;
+        let ignore_progress = |_| {};
+        let mut store =
+            SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, ignore_progress)?;
         if folder.has_ended() {
             return Err(ProcessError::Ended);
         }
@@ -167,6 +173,7 @@ impl Processes {
     fn check_recovered_state(&mut self, store: &mut impl Storage) -> Result<(), ProcessError> {
         let recovered = with_batches(store.recover()?, self.disk.attach(), &owner())?;
         let unacknowledged_step = self.unacknowledged_step.take();
+        // If the state differs, the unacknowledged write must have reached the disk.
         if recovered != self.model.durable
             && let Some(step) = unacknowledged_step
         {
@@ -220,6 +227,7 @@ impl Processes {
 
     /// Starts to save the snapshot that the node wants to save, unless a save is in progress.
     fn start_save(&mut self, process: &mut Process) {
+        // The snapshot is taken from the model even if it is not saved, so that no batch refers to it.
         let snapshot = self.model.take_saved();
         let Some(mut saver) = process.saver.take() else { return };
         let Some(snapshot) = snapshot else { return };
@@ -262,6 +270,7 @@ fn describe_difference(recovered: &Durable, expected: &Durable) -> String {
         let last = durable.entries.last();
         (first.map(|entry| entry.at), last.map(|entry| entry.at), durable.entries.len())
     };
+    // Each part has its name, its recovered value and its expected value.
     let parts = [
         ("boot number", format!("{:?}", recovered.boot), format!("{:?}", expected.boot)),
         (

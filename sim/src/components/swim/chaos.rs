@@ -31,7 +31,7 @@ use crate::kit::runtime::panics::caught;
 
 /// Duration of the faults.
 const FAULT_DURATION: Duration = Duration::from_secs(60);
-/// Maximum time until all members agree: the longest suspicion, twice, and some periods.
+/// Maximum time until all members agree: twice the longest suspicion timeout, plus some protocol periods.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Time between two checks of whether the members agree.
@@ -57,7 +57,8 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { trace: trace ^ second_world_trace, violation, ..Outcome::default() }
 }
 
-/// Runs the second world of a seed, if it has one.
+/// Runs the second world of a seed, if it has one, and returns its violation. The worlds of [`over_quic`] and [`solo`]
+/// panic instead of returning one.
 fn run_second_world(seed: u64, trace: &mut u64) -> Option<String> {
     match seed % 16 {
         0 => {
@@ -99,7 +100,8 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
             inject_fault(&mut world, &mut rng);
         }
         trace = world.trace();
-        if seed % 16 == 15 { heal_and_check(world, &mut trace) } else { find_false_conflict_report(&world) }
+        let checks_agreement = seed % 16 == 15;
+        if checks_agreement { heal_and_check(world, &mut trace) } else { find_false_conflict_report(&world) }
     });
     Outcome { trace, violation, ..Outcome::default() }
 }
@@ -112,6 +114,7 @@ fn catch_violation(run_world: impl FnOnce() -> Option<String>) -> Option<String>
     }
 }
 
+/// Injects random faults for [`FAULT_DURATION`], and returns the violation, if any.
 fn run_with_faults(mut rng: Stream, seed: u64, trace: &mut u64) -> Option<String> {
     let member_count = rng.between(3, 12);
     let mut world = start_world(member_count, &mut rng, seed);
@@ -152,6 +155,7 @@ fn find_false_conflict_report(world: &World) -> Option<String> {
     if world.has_corrupted_datagram() {
         return None;
     }
+    // The filter of this world keeps only the reports of conflicts.
     let report = world.reported_events.first()?;
     Some(format!("{report:?}, but no id is used twice"))
 }
@@ -200,8 +204,10 @@ fn is_conflict(event: &Event) -> bool {
     matches!(event, Event::IdConflict(_) | Event::Fenced)
 }
 
-/// Partitions some dozens of members into two halves. The partition is shorter than the longest suspicion (35 s among
-/// 30, 43 s among 60), so that it is only a mass suspicion, or longer than any suspicion.
+/// Partitions some dozens of members into two halves, and returns the violation, if any.
+///
+/// A short partition ends before the longest suspicion timeout (35 s among 30 members, 43 s among 60), so the halves
+/// only suspect each other. In a long one, they first declare each other dead, and only later deaths count.
 fn run_with_partition(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("moment", 0);
     let member_count = to_usize(rng.between(30, 60));
@@ -251,6 +257,7 @@ fn inject_fault(world: &mut World, rng: &mut Stream) {
             rng.fill(&mut metadata);
             world.send_input(member, Input::Describe(metadata));
         }
+        // The member swaps addresses with the member in the next slot.
         10 => {
             let other = (member + 1) % slot_count;
             if is_up && world.swim(other).is_some() {
@@ -273,6 +280,7 @@ fn end_faults(world: &mut World) {
     world.set_loss_ppm(0);
     world.corruption_ppm = 0;
     world.reunite();
+    // This outlasts the longest pause, which is 20 s.
     world.run_for(Duration::from_secs(25));
     for slot in 0..world.slot_count() {
         let has_stopped = world.swim(slot).is_some_and(|swim| {
@@ -284,11 +292,12 @@ fn end_faults(world: &mut World) {
     }
 }
 
+/// Checks that the running members agree on who is alive, and on the metadata.
 fn all_agree(world: &World) -> bool {
     if !world.has_corrupted_datagram() {
         return agrees_on_membership(world) && world.running().all(|(_, swim)| knows_metadata(world, swim));
     }
-    // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.
+    // In a corrupted datagram, a running member may have claimed that it left. The receivers rightly believe that.
     world.running().all(|(observer, swim)| {
         let state_of = |slot: usize| swim.member(id_of(slot)).map(|member| member.state);
         let knows_all_running =

@@ -44,24 +44,24 @@ pub fn start_partitioned(seed: u64, trace: &mut u64) -> Option<String> {
         dead_seed_slots.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")),
     );
     // The members use IPv4, so they cannot dial these addresses.
-    let ipv6_address_count = rng.below(2) * 10;
+    let ipv6_address_count: u64 = if rng.below(2) == 0 { 0 } else { 10 };
     let undialable_addresses =
         (0..ipv6_address_count).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
     let addresses_of =
         |slots: core::ops::Range<usize>| undialable_addresses.clone().chain(slots.map(address_of)).collect();
     let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(member_count, seed) });
     world.is_checked = true;
-    let is_listed_late = rng.chance(1, 2);
+    let lists_only_own_group = rng.chance(1, 2);
     for slot in 0..member_count {
         let group = slot / group_size;
         world.set_side(slot, u8::try_from(group).expect("a few"));
         let listed_slots =
-            if is_listed_late { group * group_size..(group + 1) * group_size } else { 0..member_count };
+            if lists_only_own_group { group * group_size..(group + 1) * group_size } else { 0..member_count };
         world.set_addresses(slot, &name, addresses_of(listed_slots));
     }
     world.run_for(Duration::from_secs(rng.between(10, 60)));
+    world.reunite();
     for slot in 0..member_count {
-        world.set_side(slot, 0);
         world.set_addresses(slot, &name, addresses_of(0..member_count));
     }
     let elapsed = world.run_until_done(CHECK_INTERVAL, MERGE_TIMEOUT, agrees_on_membership);
@@ -103,8 +103,8 @@ pub fn crash_majority(seed: u64, trace: &mut u64) -> Option<String> {
 
 /// Cuts off one member, to which that looks like a mass failure.
 ///
-/// If that lasts less than two fifths of the maximum suspicion timeout, it suspects only the members that it has probed.
-/// If it lasts less than the whole timeout, it declares no member dead.
+/// If the isolation lasts less than two fifths of the maximum suspicion timeout, the member suspects only those that it has
+/// probed. If the isolation lasts less than the whole timeout, it declares no member dead.
 pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
     let member_count = between(&mut rng, 12, 30);
@@ -120,7 +120,9 @@ pub fn isolate_member(seed: u64, trace: &mut u64) -> Option<String> {
     world.run_for(duration);
     let failed_probes: u64 =
         (0..isolated_count).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
-    let suspicion_count = world.reported_events.iter().filter(|report| report.member == 0).count();
+    let isolated_member = 0;
+    let suspicion_count =
+        world.reported_events.iter().filter(|report| report.member == isolated_member).count();
     let is_short = duration < suspicion_timeout_max * 2 / 5;
     if is_short && to_u64(suspicion_count) > failed_probes {
         return Some(format!(
@@ -192,7 +194,9 @@ struct MetadataView {
     owner: usize,
 }
 
-/// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous read.
+/// Describes the first member that reads older metadata than it has read before.
+///
+/// The first byte of the metadata is the round of its change. Empty metadata has the round `None`, which is the oldest.
 fn find_older_value(world: &World, last_reads: &mut SortedMap<MetadataView, Option<u8>>) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slot_count() {
@@ -201,7 +205,8 @@ fn find_older_value(world: &World, last_reads: &mut SortedMap<MetadataView, Opti
             let previous_round = last_reads.insert(view, round).flatten();
             // An answer of a restarted owner can overtake the last records of its previous process.
             let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
-            if round < previous_round && (round.is_none() || !has_restarted) {
+            let may_be_older = has_restarted && round.is_some();
+            if round < previous_round && !may_be_older {
                 return Some(format!(
                     "member {reader} read {previous_round:?} and then {round:?} of member {owner}"
                 ));

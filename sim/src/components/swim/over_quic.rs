@@ -23,10 +23,20 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of the misconfigured member. The regular members have lower numbers.
 const MISCONFIGURED_MEMBER: u8 = 6;
 
+/// The number of the member that is never stopped.
+const FIRST_MEMBER: u8 = 1;
+/// The number of the authority that the members trust.
+const TRUSTED_AUTHORITY: usize = 0;
+/// The number of an authority that they do not trust.
+const OTHER_AUTHORITY: usize = 1;
+const BANDWIDTH_MBITS: u64 = 100;
+
 struct World {
+    /// The simulated network.
     wire: Wire,
     rng: Stream,
     is_ipv6: bool,
+    /// Whether all members share the loopback address, and differ only in their ports.
     is_one_host: bool,
     /// The running members, by their numbers.
     members: SortedMap<u8, Member>,
@@ -43,14 +53,16 @@ pub(super) fn run_seed(seed: u64) -> u64 {
     let seed = Seed::new(seed);
     run_paused(seed, async {
         let mut rng = seed.stream("members", 0);
+        let round_trip = Duration::ZERO;
+        let queue_delay_max = Duration::ZERO;
         let mut world = World {
-            wire: Wire::new(100, Duration::ZERO, Duration::ZERO, seed),
+            wire: Wire::new(BANDWIDTH_MBITS, round_trip, queue_delay_max, seed),
             is_ipv6: rng.chance(1, 2),
             is_one_host: rng.chance(1, 2),
             rng,
             members: SortedMap::new(),
         };
-        for member_number in [1, 2, 3] {
+        for member_number in [FIRST_MEMBER, 2, 3] {
             world.start_or_disturb(member_number).await;
         }
         for _ in 0..5 {
@@ -73,7 +85,7 @@ impl World {
             (false, true) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, member_number.into()).into(),
         };
         let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
-        // A member with a wildcard asks the operating system about each address that is not a loopback one.
+        // A member that binds the wildcard address asks the operating system about each address that is not a loopback one.
         let has_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
         let mut seeds = vec![EVERY_SOCKET.to_owned()];
         if has_wildcard && !is_ipv6 {
@@ -85,7 +97,7 @@ impl World {
             advertise_addr: Some(address),
             known_peers: seeds.iter().map(|name| name.parse().expect("a valid name")).collect(),
             cluster: "simulated".to_owned(),
-            credentials: Some(credentials(Caller::Node(node_id(member_number.into())), 0)),
+            credentials: Some(credentials(Caller::Node(node_id(member_number.into())), TRUSTED_AUTHORITY)),
             ..SwimConfig::default()
         }
     }
@@ -98,15 +110,18 @@ impl World {
 
     /// Starts, crashes or stops a member, or changes its metadata. Then waits until all members agree.
     async fn start_or_disturb(&mut self, member_number: u8) {
-        match (self.members.remove(&member_number), self.rng.below(4)) {
-            (None, _) => {
+        let running_member = self.members.remove(&member_number);
+        let roll = self.rng.below(4);
+        match running_member {
+            None => {
                 let config = self.config(member_number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
                 self.members.insert(member_number, Member { node, metadata: Vec::new() });
             }
-            (Some(crashed), 0) => drop(crashed),
-            (Some(member), 1) => member.node.leave().await.expect("a member leaves"),
-            (Some(mut member), _) => {
+            // Dropping a member crashes it.
+            Some(member) if roll == 0 => drop(member),
+            Some(member) if roll == 1 => member.node.leave().await.expect("a member leaves"),
+            Some(mut member) => {
                 let new_metadata =
                     vec![member_number; *pick(&mut self.rng, &[1, 2000, METADATA_MAX, METADATA_MAX + 1])];
                 let is_accepted = member.node.set_metadata(new_metadata.clone()).await.is_ok();
@@ -151,13 +166,14 @@ impl World {
         all_agree
     }
 
-    /// Starts a second process with the certificate of member 1. One of the two must report the conflict.
+    /// Starts a second process with the certificate of the first member. One of the two must report the conflict.
     async fn check_cloned_member(&mut self) {
-        let credentials = self.config(1, self.is_ipv6).credentials;
-        let config = SwimConfig { credentials, ..self.config(MISCONFIGURED_MEMBER + 1, self.is_ipv6) };
+        let credentials = self.config(FIRST_MEMBER, self.is_ipv6).credentials;
+        let unused_number = MISCONFIGURED_MEMBER + 1;
+        let config = SwimConfig { credentials, ..self.config(unused_number, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
         let (clone_events, original_events) =
-            tokio::join!(collect_events(&clone), collect_events(&self.members[&1].node));
+            tokio::join!(collect_events(&clone), collect_events(&self.members[&FIRST_MEMBER].node));
         let is_reported = [clone_events, original_events].concat().contains(&Event::IdConflict(clone.id()));
         // The two processes can learn of each other only through a third member.
         assert!(is_reported || self.members.len() == 1, "two processes share an ID, and neither reports it");
@@ -172,24 +188,31 @@ impl World {
         // A member does not start with the mistakes 0 to 3. With the others, it starts and cannot dial its peers.
         let mistake = self.rng.below(7);
         match mistake {
+            // The ID or the name of the cluster contradicts the certificate.
             0 => config.node_id = 1,
             1 => config.cluster = "other".to_owned(),
             2 => config.advertise_addr = Some(wildcard(config.bind_addr)),
             3 => config.bind_addr = other_family_config.bind_addr,
             // The certificate is from another authority.
             4 => {
-                config.credentials = Some(credentials(caller, 1));
+                config.credentials = Some(credentials(caller, OTHER_AUTHORITY));
                 expected_failure = Some(DialFailure::OtherAuthority);
             }
+            // The member and its certificate belong to another cluster.
             5 => {
                 config.cluster = "other".to_owned();
                 let cluster = config.cluster.parse().expect("a valid name");
-                config.credentials = authority(0).issue(Identity { caller, cluster }).ok();
+                config.credentials = authority(TRUSTED_AUTHORITY).issue(Identity { caller, cluster }).ok();
                 expected_failure = Some(DialFailure::OtherCluster);
             }
+            // The only seed has an address of the other family.
             _ => {
-                let peer_name =
-                    self.members[&1].node.address().to_string().parse().expect("an address is a name");
+                let peer_name = self.members[&FIRST_MEMBER]
+                    .node
+                    .address()
+                    .to_string()
+                    .parse()
+                    .expect("an address is a name");
                 config = SwimConfig { known_peers: vec![peer_name], ..other_family_config };
                 expected_failure = Some(DialFailure::AddressFamily);
             }

@@ -40,7 +40,7 @@ const TIMING: Timing = Timing {
     ..Timing::LAN
 };
 
-/// Limits on how often each kind of event may happen.
+/// Limits on how often each kind of event may happen. The command line uses the names of these fields.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct Budget {
     /// Number of timers of the first member that fire before all other events, while all its messages are lost. After
@@ -87,7 +87,7 @@ pub enum Event {
     Describe(usize),
 }
 
-/// A message in flight.
+/// A message in flight. `from` and `to` are the slots of members.
 #[derive(Clone, Debug)]
 struct Packet {
     from: usize,
@@ -118,7 +118,9 @@ impl Hash for Packet {
 struct Slot {
     /// The member; `None` after a crash.
     swim: Option<Swim>,
+    /// The member's own clock.
     now: Instant,
+    /// Number of processes that have started in this slot.
     boot: u32,
     /// Highest epoch that the member ever created.
     highest_epoch: Epoch,
@@ -139,6 +141,7 @@ impl Hash for Slot {
 #[derive(Clone)]
 pub struct Small {
     slots: Vec<Shared<Slot>>,
+    /// Messages in flight.
     wire: Vec<Shared<Packet>>,
     remaining: Budget,
 }
@@ -170,7 +173,8 @@ impl Small {
         // The timers whose messages are lost do not count against the budget.
         small.remaining.timers = budget.lost;
         for _ in 0..budget.lost {
-            small.happen(&Event::Timer(0));
+            let first_member = 0;
+            small.happen(&Event::Timer(first_member));
             small.wire.clear();
         }
         small.remaining.timers = timer_budget;
@@ -314,7 +318,7 @@ impl SmallWorld for Small {
                 let slot = &mut *self.slots[member];
                 slot.boot += 1;
                 let mut swim = start_member(member, slot.boot, slot.now);
-                // It has a file of seeds, which contains only their addresses.
+                // The restarted member knows only the IDs and the addresses of the others.
                 for other in (0..MEMBER_COUNT).filter(|other| *other != member) {
                     swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
                 }
@@ -325,6 +329,7 @@ impl SmallWorld for Small {
             }
             Event::Describe(member) => {
                 self.remaining.words -= 1;
+                // The remaining budget differs after each change, so the metadata is always new.
                 let metadata = vec![self.remaining.words];
                 self.step(member, |swim, now| swim.handle(now, Input::Describe(metadata)));
             }
@@ -351,13 +356,14 @@ impl SmallWorld for Small {
     }
 }
 
-/// State of all members in the table of one member.
+/// The epoch and the state that one member holds about each member, by slot; `None` for a member that it does not know.
 type Table = [Option<(Epoch, State)>; MEMBER_COUNT];
 
 fn claims_of(swim: &Swim) -> Table {
     core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
 }
 
+/// Returns the precedence of a state within one epoch, as a number that can be hashed.
 fn rank(state: State) -> u8 {
     match state {
         State::Alive => 0,
@@ -371,7 +377,8 @@ fn start_member(member: usize, boot: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
     let mut config = Config::new(id_of(member), cluster, address_of(member), boot);
     config.timing = TIMING;
-    let seed = Seed::new(0).child("member", id_of(member).value() << 16 | u64::from(boot));
+    let process_number = id_of(member).value() << 16 | u64::from(boot);
+    let seed = Seed::new(0).child("member", process_number);
     let start = Start { wall: WallSeconds(WALL_START_SECONDS + 10 * boot), remembered: None, seed };
     Swim::start(config, start, now).expect("a sound configuration")
 }

@@ -21,7 +21,7 @@ use rivven_cluster::swim::{Caution, Input, State, Stats};
 
 use super::world::{SEED_MEMBERS, Setting, World, id_of, is_death};
 
-/// One measured quantity.
+/// One measured quantity, with the bound that it must meet for the measurement to pass.
 #[derive(Clone, Debug)]
 pub struct Gate {
     /// Name of the quantity.
@@ -61,7 +61,10 @@ impl Gate {
     }
 }
 
+/// Time between two checks of whether a measurement has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of members above which the measurement of detection is cut short, and has wider tolerances.
+const LARGE_CLUSTER_MEMBERS: usize = 5000;
 
 #[expect(clippy::as_conversions, clippy::cast_precision_loss, reason = "counts below 2^52")]
 fn float(n: u64) -> f64 {
@@ -93,6 +96,7 @@ pub fn quiet_load(member_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
     let datagrams_before = world.datagrams;
+    // A protocol period lasts one second.
     let periods = 20_u32;
     world.run_for(Duration::from_secs(u64::from(periods)));
     let sent_per_member_and_period =
@@ -135,21 +139,25 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     let mut full_detection_times = Vec::new();
     let mut run_number = 0;
     while detection_rounds.len() < crash_count {
-        let mut world =
-            World::new(Setting::new(member_count, seed.wrapping_mul(1_000_003).wrapping_add(run_number)));
+        let run_seed = seed.wrapping_mul(1_000_003).wrapping_add(run_number);
+        let mut world = World::new(Setting::new(member_count, run_seed));
         run_number += 1;
         // The crashes happen at different points of the protocol period.
         world.run_for(Duration::from_secs(3) + Duration::from_millis(run_number * 37 % 1000));
+        // The stride of 97 scatters the victims over the slots.
         let victims: Vec<usize> = (0..crashes_per_run).map(|index| (index * 97 + 1) % member_count).collect();
         let crashed_at = world.now();
         for victim in victims.iter() {
             world.crash(*victim);
         }
-        let timeout = Duration::from_secs(if member_count > 5000 { 8 } else { 150 });
+        let timeout = Duration::from_secs(if member_count > LARGE_CLUSTER_MEMBERS { 8 } else { 150 });
         let is_detected_by_all = |world: &World| victims.iter().all(|victim| is_dead_to_all(world, *victim));
         let elapsed = world.run_until_done(Duration::from_millis(200), timeout, is_detected_by_all);
-        full_detection_times.extend(elapsed.map(|elapsed| elapsed.as_secs_f64()));
+        if let Some(elapsed) = elapsed {
+            full_detection_times.push(elapsed.as_secs_f64());
+        }
         for victim in &victims {
+            // The keys are `(crashed, sender)`, so this range covers all senders.
             let keys_of_victim = (*victim, 0)..(*victim + 1, 0);
             let pings = world.pings_to_crashed.range(keys_of_victim).map(|(_, at)| *at);
             let Some(first_ping_at) = pings.min() else { continue };
@@ -159,6 +167,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
         }
     }
     let other_member_count = float(to_u64(member_count - 1));
+    // The sum over k of `(1 - k/(n-1))^(n-1)`, as the module's documentation derives it.
     let expected_rounds: f64 = (0..member_count)
         .map(|k| (1.0 - float(to_u64(k)) / other_member_count).max(0.0).powf(other_member_count))
         .sum();
@@ -166,7 +175,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     // deviation of the rounds is 0.6 of their mean, and that of the waits, which are about exponential, is their
     // mean.
     let three_standard_errors = 3.0 / float(to_u64(detection_rounds.len())).sqrt();
-    let (rounds_tolerance, waits_tolerance) = if member_count > 5000 {
+    let (rounds_tolerance, waits_tolerance) = if member_count > LARGE_CLUSTER_MEMBERS {
         (0.15, 0.15)
     } else if detection_rounds.len() >= 1500 {
         (0.05, 0.05)
@@ -195,7 +204,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Gate
     gates
 }
 
-/// Returns the maximum suspicion timeout of `Timing::LAN`.
+/// Returns the maximum suspicion timeout of `Timing::LAN`: `α β max(1, log10 n)` periods, with α = 4 and β = 6.
 #[must_use]
 pub fn longest_suspicion_timeout(member_count: usize) -> Duration {
     Duration::from_secs_f64(24.0 * float(to_u64(member_count)).log10().max(1.0))
@@ -223,13 +232,14 @@ pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Ga
     Gate::within(&name, float(limit.as_secs()), elapsed)
 }
 
-/// Measures the time until all members know a new description of one member.
+/// Measures the time until 99.99 % of the members know that one member has changed its metadata.
 #[must_use]
 pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
     let mut spread_times = Vec::new();
     for attempt in 0..attempt_count {
+        // The stride of 13 scatters the changing members over the slots.
         let member = to_usize(attempt * 13) % member_count;
         world.send_input(member, Input::Describe(attempt.to_le_bytes().to_vec()));
         world.run_for(Duration::from_millis(1));
@@ -251,7 +261,9 @@ pub fn dissemination(member_count: usize, attempt_count: u64, seed: u64) -> Gate
     Gate::below("news known to 99.99 %, median", limit_seconds, "s", Some(quantile(&spread_times, 0.5)))
 }
 
-/// Returns the rounds of a rumor with fanout 3, by the logistic law: `x(t) = 1 / (1 + (n+1) e^(-f t / 2))`.
+/// Returns the rounds that a rumor needs to reach 99.99 % of n members.
+///
+/// By the logistic law, it has reached the share `1 / (1 + (n+1) e^(-f t / 2))` after t rounds. The fanout f is 3.
 fn rumor_rounds(member_count: usize) -> f64 {
     let n = float(to_u64(member_count));
     let reached_share = |rounds: f64| 1.0 / (1.0 + (n + 1.0) * (-1.5 * rounds).exp());
@@ -310,8 +322,10 @@ pub fn join(member_count: usize, seed: u64) -> Vec<Gate> {
         joiner_table_size(world) > member_count
     });
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, Duration::from_secs(60), agrees_on_membership);
-    let total_time =
-        time_to_know_all.zip(time_to_agree).map(|(first_phase, second_phase)| first_phase + second_phase);
+    let total_time = match (time_to_know_all, time_to_agree) {
+        (Some(first_phase), Some(second_phase)) => Some(first_phase + second_phase),
+        _ => None,
+    };
     let limit_seconds = if member_count <= 1000 { 3.0 } else { 10.0 };
     vec![
         Gate::within("a newcomer knows all", limit_seconds, time_to_know_all),
@@ -338,6 +352,7 @@ pub fn false_suspicions(loss_percent: u64, failures_min: u64, seed: u64) -> Gate
     let caution = Caution { stream_ping: false, awareness: false, ..Caution::ALL };
     let setting = Setting { loss_ppm: loss_percent * 10_000, caution, ..Setting::new(100, seed) };
     let p = float(loss_percent) / 100.0;
+    // The direct probe needs two datagrams, and the probe through each of the three helpers needs four.
     let expected_share = (1.0 - (1.0 - p).powi(2)) * (1.0 - (1.0 - p).powi(4)).powi(3);
     let mut world = World::new(setting);
     // Runs until there are enough failures for a small error of the mean.
@@ -362,9 +377,10 @@ pub fn pause(member_count: usize, attempt_count: u64, seed: u64) -> Gate {
         let mut world = World::new(Setting::new(member_count, seed + attempt));
         world.event_filter = is_death;
         world.run_for(Duration::from_secs(3) + Duration::from_millis(attempt * 91));
-        world.pause(0, Duration::from_secs(30));
+        let paused_member = 0;
+        world.pause(paused_member, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
-        death_count += to_u64(world.deaths(1..).count());
+        death_count += to_u64(world.deaths(paused_member + 1..).count());
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {attempt_count} runs");
@@ -395,10 +411,11 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
             world.event_filter = is_death;
             let mut elapsed_ms = 0;
             while elapsed_ms < 120_000 {
-                // They run only for a moment between pauses: long enough to send their claims and to receive a few
-                // messages.
+                // The slow members run only for a moment between pauses: long enough to send their claims and to
+                // receive a few messages.
+                let events_per_resume_max = 2;
                 for member in 0..slow_count {
-                    world.starve(member, Duration::from_millis(pause_ms), 2);
+                    world.starve(member, Duration::from_millis(pause_ms), events_per_resume_max);
                 }
                 world.run_for(Duration::from_millis(pause_ms + 1));
                 elapsed_ms += pause_ms + 1;
@@ -414,14 +431,16 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
 pub fn churn(member_count: usize, minutes: u64, seed: u64) -> Vec<Gate> {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(Duration::from_secs(3));
-    let crashes_per_second = (member_count / 20 / 60).max(1);
+    let crashes_per_minute = member_count / 20;
+    let crashes_per_second = (crashes_per_minute / 60).max(1);
+    let downtime_seconds = 30;
     let mut restarts_by_second = SortedMap::<u64, Vec<usize>>::new();
     let mut next_victim = SEED_MEMBERS;
     for second in 0..minutes * 60 {
         for _ in 0..crashes_per_second {
             if world.swim(next_victim).is_some() {
                 world.crash(next_victim);
-                restarts_by_second.entry(second + 30).or_default().push(next_victim);
+                restarts_by_second.entry(second + downtime_seconds).or_default().push(next_victim);
             }
             // The members crash in turn, except for the seeds.
             next_victim = SEED_MEMBERS + (next_victim + 1 - SEED_MEMBERS) % (member_count - SEED_MEMBERS);

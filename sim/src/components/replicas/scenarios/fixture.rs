@@ -20,6 +20,9 @@ const PRODUCE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of rounds after which nothing changes any more without a new event.
 const ROUNDS: usize = 12;
 
+/// End of the log on an empty disk, for [`Fixture::lose_disk`].
+pub(super) const EMPTY_LOG: u64 = 0;
+
 /// Result of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WriteOutcome {
@@ -38,7 +41,7 @@ pub struct Fixture {
     world: World,
     /// Nodes that do not receive metadata.
     without_metadata: Vec<u64>,
-    /// Pairs of nodes that cannot reach each other.
+    /// Links that lose all messages, each as its sender and its recipient.
     cut_links: Vec<(u64, u64)>,
 }
 
@@ -53,6 +56,7 @@ fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
 }
 
 impl Fixture {
+    /// Creates an empty partition with replicas on the nodes 1 to 3. Node 1 leads, and the nodes 4 and 5 are spare.
     pub(super) fn new(verbose: bool) -> Fixture {
         let world = World::scripted(verbose);
         let mut fixture = Fixture { world, without_metadata: Vec::new(), cut_links: Vec::new() };
@@ -198,7 +202,8 @@ impl Fixture {
 
     /// Writes a record to a node, and returns the record's value.
     pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
-        self.world.produce(host_index(node), acks, 1, PRODUCE_TIMEOUT);
+        let record_count = 1;
+        self.world.produce(host_index(node), acks, record_count, PRODUCE_TIMEOUT);
         self.world.check();
         self.world.last_value
     }
@@ -294,7 +299,7 @@ impl Fixture {
         }
     }
 
-    /// Runs rounds in which all nodes except the `idle_nodes` ones apply metadata, sync and fetch, until nothing changes.
+    /// Runs [`ROUNDS`] rounds, in which all nodes except `idle_nodes` apply metadata, sync and fetch.
     pub(super) fn run_rounds_without(&mut self, idle_nodes: &[u64]) {
         for _ in 0..ROUNDS {
             let nodes = self.world.hosts.iter().map(|host| host.node.value());
@@ -314,7 +319,7 @@ impl Fixture {
         self.run_rounds_without(&[]);
     }
 
-    /// Lets time pass, in which all nodes except the `idle_nodes` ones do their work.
+    /// Lets time pass, in which all nodes except `idle_nodes` do their work.
     pub(super) fn run_for_without(&mut self, duration: Duration, idle_nodes: &[u64]) {
         const STEP: Duration = Duration::from_millis(50);
         let mut remaining = duration;

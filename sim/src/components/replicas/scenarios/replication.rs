@@ -1,4 +1,7 @@
 //! Scenarios about replication: lagging followers, lost proposals, elections and truncation.
+//!
+//! The fixture's methods take the number of a node first. At the start, node 1 leads, and the nodes 2 and 3 follow. Among
+//! a replica's counters, `cut` counts truncations of its log, and `put_out` counts its proposals to shrink the ISR.
 
 use core::time::Duration;
 
@@ -77,6 +80,7 @@ pub(super) fn refused_expansion_twice(fixture: &mut Fixture) {
         assert!(!voiding_proposal.is_empty(), "what was refused is made void");
         fixture.unfence(3);
         let value = fixture.write(1);
+        // The nodes 1 and 2 store the record, while node 3 does not fetch it.
         for node in [2, 1, 2] {
             fixture.sync(node);
             fixture.fetch(node);
@@ -134,6 +138,7 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
     let uncommitted_value = fixture.write_with(1, Acks::Leader);
     fixture.sync(1);
     assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Acknowledged, "the leader alone was enough");
+    // Node 1 learns of none of these elections.
     for node in [2, 3, 2] {
         fixture.elect(node);
         fixture.apply_metadata(2);
@@ -170,10 +175,9 @@ pub(super) fn old_watermark(fixture: &mut Fixture) {
     fixture.sync(2);
     fixture.fetch(2);
     fixture.deliver_all_except(Fixture::is_fetch_response);
-    assert_eq!(
-        (fixture.outcome(third_value), fixture.high_watermark(1), fixture.high_watermark(2)),
-        (WriteOutcome::Acknowledged, 3, 2)
-    );
+    assert_eq!(fixture.outcome(third_value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.high_watermark(1), 3);
+    assert_eq!(fixture.high_watermark(2), 2);
     fixture.unfence(3);
     fixture.crash(1);
     fixture.fence(1);
@@ -256,11 +260,16 @@ pub(super) fn log_begins_behind_follower(fixture: &mut Fixture) {
     fixture.write(1);
     fixture.write(1);
     fixture.run_rounds_without(&[3]);
-    fixture.trim(1, 2);
+    let new_log_start = 2;
+    fixture.trim(1, new_log_start);
     fixture.run_rounds_without(&[3]);
-    assert_eq!((fixture.log_start(1), fixture.log_start(2), fixture.log_end(3)), (2, 2, 0));
+    assert_eq!(fixture.log_start(1), new_log_start);
+    assert_eq!(fixture.log_start(2), new_log_start);
+    assert_eq!(fixture.log_end(3), 0);
     fixture.run_for(LAG_MAX);
-    assert_eq!((fixture.log_start(3), fixture.high_watermark(3), fixture.stats(3).restarted), (2, 3, 1));
+    assert_eq!(fixture.log_start(3), new_log_start);
+    assert_eq!(fixture.high_watermark(3), 3);
+    assert_eq!(fixture.stats(3).restarted, 1);
     assert_eq!(fixture.in_sync(), [1, 2, 3]);
 }
 

@@ -1,6 +1,9 @@
 //! Scenarios about processes, disks and nodes that are lost and return.
+//!
+//! The fixture's methods take the number of a node first. At the start, node 1 leads, the nodes 2 and 3 follow, and the
+//! nodes 4 and 5 have no replica.
 
-use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
+use super::fixture::{EMPTY_LOG, Fixture, LAG_MAX, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored (KIP-903).
@@ -11,7 +14,7 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_of(packet, 3));
     assert_eq!(late_fetches.len(), 1);
     fixture.crash(3);
-    fixture.lose_disk(3, 0);
+    fixture.lose_disk(3, EMPTY_LOG);
     fixture.restart(3);
     fixture.apply_metadata(1);
     assert_eq!(fixture.in_sync(), [1, 2]);
@@ -34,7 +37,7 @@ pub(super) fn session_ends_in_flight(fixture: &mut Fixture) {
     }
     let old_node_epoch = fixture.node_epoch(3);
     fixture.crash(3);
-    fixture.lose_disk(3, 0);
+    fixture.lose_disk(3, EMPTY_LOG);
     fixture.restart(3);
     assert!(fixture.node_epoch(3) > old_node_epoch);
     fixture.deliver(held_proposals);
@@ -52,7 +55,7 @@ pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
     fixture.run_for_without(LAG_MAX * 2, &[2, 3]);
     assert_eq!((fixture.in_sync(), fixture.outcome(ambiguous_value)), (vec![1], WriteOutcome::Ambiguous));
     fixture.crash(1);
-    fixture.lose_disk(1, 0);
+    fixture.lose_disk(1, EMPTY_LOG);
     fixture.fence(1);
     assert!(matches!(fixture.leader(), Some(2 | 3)), "who was eligible leads");
     fixture.restart(1);
@@ -69,7 +72,7 @@ pub(super) fn all_lose_power(fixture: &mut Fixture) {
         fixture.crash(node);
         fixture.fence(node);
     }
-    fixture.lose_disk(1, 0);
+    fixture.lose_disk(1, EMPTY_LOG);
     fixture.restart(1);
     assert_eq!(fixture.leader(), None, "it lacks what was acknowledged");
     fixture.restart(3);
@@ -85,7 +88,7 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
     for node in [1, 2, 3] {
         fixture.crash(node);
         fixture.fence(node);
-        fixture.lose_disk(node, 0);
+        fixture.lose_disk(node, EMPTY_LOG);
     }
     for node in [1, 2, 3] {
         fixture.restart(node);

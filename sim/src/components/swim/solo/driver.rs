@@ -28,6 +28,7 @@ pub(super) struct OpenRequest {
 }
 
 pub(super) struct Driver {
+    /// The member under test.
     pub(super) swim: Swim,
     pub(super) config: Config,
     pub(super) peers: Peers,
@@ -90,6 +91,7 @@ impl Driver {
         let Some(due) = self.swim.deadline() else { return };
         self.now = self.now.max(due) + delay;
         self.swim.handle_timeout(self.now);
+        // Either one output is taken, or all of them.
         let outputs_max = *pick(&mut self.peers.rng, &[1, usize::MAX]);
         assert_eq!(self.poll(outputs_max), [], "a response without a request");
     }
@@ -100,7 +102,7 @@ impl Driver {
         for _ in 0..outputs_max {
             match self.swim.poll() {
                 None => break,
-                Some(Output::Datagram { to, bytes }) => self.send(to, bytes),
+                Some(Output::Datagram { to, bytes }) => self.check_sent_datagram(to, bytes),
                 Some(Output::Ask { call, to, question }) => {
                     assert!(
                         to.id != Some(self.config.id) || question == Question::Ping,
@@ -116,7 +118,8 @@ impl Driver {
         answers
     }
 
-    fn send(&mut self, to: Target, bytes: Vec<u8>) {
+    /// Checks a datagram that the member sends. If it is a ping, the later datagrams of the peers refer to it.
+    fn check_sent_datagram(&mut self, to: Target, bytes: Vec<u8>) {
         let kind = Kind::of_datagram(&bytes);
         assert!(bytes.len() <= self.config.datagram_max, "a datagram has {} bytes", bytes.len());
         assert_ne!(to.address.port(), 0, "{kind:?} is sent to an unknown address");

@@ -34,6 +34,13 @@ const CLAIMS_MAX: usize = 128;
 /// Number of dead members that even a small table may hold.
 const DEAD_MEMBERS_ALLOWED: usize = 4096;
 
+/// Number of steps between two floods.
+const FLOOD_INTERVAL_STEPS: u64 = 128;
+/// Number of steps between two checks of the table in a run with floods, where a check is expensive.
+const CHECK_INTERVAL_STEPS: u64 = 64;
+/// Number of buckets in the digest of a table.
+const DIGEST_BUCKETS: usize = 256;
+
 /// What is wrong with a datagram.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
@@ -61,11 +68,15 @@ impl Damage {
 
     fn apply(self, rng: &mut Stream, bytes: &mut Vec<u8>) {
         const MAJOR_VERSION_POSITION: usize = 2;
+        /// Positions of the magic, the cluster, the kind and the source.
+        const CHECKED_FIELD_POSITIONS: [usize; 4] = [0, 4, 8, 10];
+        const HEADER_BYTES: usize = 50;
+        const DATAGRAM_BYTES_MAX: usize = 65_000;
         match self {
-            Damage::Truncated => bytes.truncate(*pick(rng, &[0, 1, 2, 49, 51])),
+            Damage::Truncated => bytes.truncate(*pick(rng, &[0, 1, 2, HEADER_BYTES - 1, HEADER_BYTES + 1])),
             Damage::LastByteMissing => _ = bytes.pop(),
-            Damage::Oversized => bytes.resize(65_001, 0xff),
-            Damage::WrongHeaderField => bytes[*pick(rng, &[0, 4, 8, 10])] ^= 0x80,
+            Damage::Oversized => bytes.resize(DATAGRAM_BYTES_MAX + 1, 0xff),
+            Damage::WrongHeaderField => bytes[*pick(rng, &CHECKED_FIELD_POSITIONS)] ^= 0x80,
             Damage::OtherMajorVersion => bytes[MAJOR_VERSION_POSITION] += 1,
         }
     }
@@ -76,14 +87,15 @@ pub(super) fn run_seed(seed: u64) -> u64 {
     let mut driver = Driver::start(Seed::new(seed));
     let has_floods = driver.peers.rng.chance(1, 2);
     for step in 0..STEPS_MAX {
-        if has_floods && step % 128 == 64 && !driver.has_stopped() {
+        let is_flood_due = step % FLOOD_INTERVAL_STEPS == FLOOD_INTERVAL_STEPS / 2;
+        if has_floods && is_flood_due && !driver.has_stopped() {
             driver.flood();
         }
         if driver.swim.size() > TABLE_SIZE_MAX {
             break;
         }
         driver.step();
-        if step % 64 == 0 || !has_floods {
+        if step % CHECK_INTERVAL_STEPS == 0 || !has_floods {
             driver.check();
         }
     }
@@ -99,6 +111,7 @@ impl Driver {
         let id = self.peers.random_member();
         match self.peers.rng.below(64) {
             0..=19 => self.fire_timer(Duration::ZERO),
+            // The timer is ten periods late, as after a pause.
             20 => self.fire_timer(self.config.timing.period * 10),
             21..=28 => self.respond(),
             29..=34 => self.send_random_request(),
@@ -191,6 +204,7 @@ impl Driver {
             self.swim.relocate(self.now, address);
             address != previous_record.address
         } else {
+            // Up to 64 bytes are gossiped inline. Longer metadata is fetched.
             let length = *pick(&mut self.peers.rng, &[0, 64, 65, METADATA_MAX + 1]);
             self.handle(Input::Describe(vec![3; length]));
             length <= METADATA_MAX
@@ -209,6 +223,7 @@ impl Driver {
         match self.peers.rng.below(40) {
             0 | 1 => self.flood_gossip(&source),
             2..=5 => self.flood_ping_requests(),
+            // These are more than `DEAD_MEMBERS_ALLOWED`.
             6 => self.flood_claims(State::Dead, 4400),
             7 => self.flood_table(),
             8..=17 => {
@@ -241,7 +256,8 @@ impl Driver {
     /// Lets the member meet more unknown peers than it may send requests to.
     fn flood_new_peers(&mut self) {
         let open_requests_before = self.open_requests.len();
-        for id in (1000..1070).map(id_of) {
+        let first_unknown_slot = 1000;
+        for id in (first_unknown_slot..).take(OPEN_REQUESTS_MAX + 6).map(id_of) {
             self.handle(Input::Met { id, address: first_record(id).address });
         }
         assert!(
@@ -271,12 +287,12 @@ impl Driver {
         );
     }
 
-    /// Pushes more records than one response may list, and compares the tables.
+    /// Pushes more records than the about 20,000 that one response may list, and then sends a digest.
     fn flood_table(&mut self) {
         let from = self.peers.random_peer();
         let cards = (1..21_000).map(|slot| Card { record: first_record(id_of(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
-        for question in [exchange, Question::Digest(vec![0; 256])] {
+        for question in [exchange, Question::Digest(vec![0; DIGEST_BUCKETS])] {
             if let Some(Answer::Differences { known: listed_members, .. }) =
                 self.handle(Input::Asked { call: CallId(0), from, question })
             {
@@ -291,12 +307,17 @@ impl Driver {
     /// Lets time pass without any input, until the member has forgotten all others.
     fn run_until_peers_are_forgotten(&mut self) {
         let timing = self.config.timing;
-        if timing.retention == Duration::MAX || timing.suspicion_min == Some(Duration::MAX) {
+        let never_forgets = timing.retention == Duration::MAX || timing.suspicion_min == Some(Duration::MAX);
+        if never_forgets {
             return;
         }
         self.handle(Input::WallClock(WallSeconds(WALL_START_SECONDS)));
         for _ in 0..20_000 {
-            if self.has_stopped() || self.swim.members().count() == 1 {
+            if self.has_stopped() {
+                return;
+            }
+            let knows_only_itself = self.swim.members().count() == 1;
+            if knows_only_itself {
                 return;
             }
             self.fire_timer(Duration::ZERO);

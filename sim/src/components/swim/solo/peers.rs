@@ -33,7 +33,7 @@ pub(super) const STATES: [State; 5] = [State::Alive, State::Alive, State::Suspec
 /// The other members, which exist only as the senders and subjects of messages.
 pub(super) struct Peers {
     pub(super) rng: Stream,
-    /// Number of slots that most messages are about. The member itself has the first.
+    /// Number of slots that most messages are about. The member under test has slot 0.
     pub(super) slot_count: usize,
     /// Receiver of the member's last ping.
     pub(super) last_ping_target: NodeId,
@@ -53,6 +53,7 @@ pub(super) fn first_record(id: NodeId) -> Record {
 }
 
 impl Peers {
+    /// Draws a peer or the member under test.
     pub(super) fn random_member(&mut self) -> NodeId {
         id_of(below(&mut self.rng, self.slot_count))
     }
@@ -74,6 +75,7 @@ impl Peers {
             // An implausible jump of the incarnation.
             1 => record.epoch = Epoch::new(held_epoch.value() + (1 << 21)),
             2 => record.address.set_port(0),
+            // A process before or after the one of the first record.
             3..=7 => record.boot = *pick(&mut self.rng, &[0, 2]),
             8..=15 => record.metadata_version = 1,
             _ => {}
@@ -100,6 +102,7 @@ impl Peers {
             0 => Question::Join(Card { record: self.random_record(swim, id), metadata: Vec::new() }),
             1 => Question::Ping,
             2 => Question::Metadata,
+            // Only a digest with 256 buckets has the right length.
             3 => Question::Digest(vec![0; *pick(&mut self.rng, &[0, 255, 256, 256])]),
             _ => Question::Exchange {
                 wanted: vec![id],
@@ -125,13 +128,14 @@ impl Peers {
             }
             Question::Digest(_) => {
                 let state = *pick(&mut self.rng, &STATES);
-                let known = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
+                let no_record_hash = 0;
+                let listed_members = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
                     id,
                     epoch,
                     state,
-                    word: 0,
+                    word: no_record_hash,
                 });
-                Answer::Differences { buckets: (0..=255).collect(), known: known.collect() }
+                Answer::Differences { buckets: (0..=255).collect(), known: listed_members.collect() }
             }
             Question::Exchange { .. } => {
                 Answer::Exchanged { cards: self.random_cards(swim), accused: self.random_accusations(swim) }
@@ -144,6 +148,7 @@ impl Peers {
         let magic_and_version = b"Rv\x01\0";
         let cluster_hash = &xxh3_64(b"swim").to_le_bytes()[..4];
         let kind_number = KINDS.iter().position(|listed| *listed == kind).expect("all kinds are listed");
+        // No flag, "settled" or "overwhelmed".
         let flags = *pick(&mut self.rng, &[0, 1, 2]);
         let any_destination = [0; 8];
         let membership_hash = [0; 8];
@@ -193,6 +198,7 @@ fn encode_claim(source: &Record, state: State, record: &Record) -> Vec<u8> {
         State::Suspect => payload.extend(source.id.value().to_le_bytes()),
         State::Dead | State::Left => {}
     }
+    // A claim that a member is alive has one tag for each address family.
     let tag = match state {
         State::Alive if record.address.is_ipv4() => 0,
         State::Alive => 1,

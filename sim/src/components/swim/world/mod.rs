@@ -43,17 +43,27 @@ const WAITING_EVENTS_MAX: usize = 4096;
 /// Wall clock at the start of the simulation, in seconds.
 const WALL_START_SECONDS: u32 = 200_000_000;
 
+/// Time after which a resumed member continues with the events that are still waiting.
+const RESUME_INTERVAL: Duration = Duration::from_millis(20);
+/// Side of all members while there is no partition.
+const MAIN_SIDE: u8 = 0;
+/// Side of the members that [`World::split`] cuts off.
+const SPLIT_SIDE: u8 = 1;
+
 /// An event at a member.
 enum MemberEvent {
     Input(Box<Input>),
     Datagram {
         from: NodeId,
+        /// Source address of the datagram.
         via: SocketAddr,
         bytes: Vec<u8>,
     },
     /// A request arrives on a stream.
     Asked {
+        /// Slot of the requesting member.
         requester: usize,
+        /// ID that the requester has given to the request.
         call: CallId,
         input: Box<Input>,
     },
@@ -63,11 +73,13 @@ enum MemberEvent {
 
 /// Slot of a member, which remains when the member crashes.
 struct Slot {
+    /// The running process; `None` after a crash.
     swim: Option<Box<Swim>>,
     /// ID of the member. It belongs to this slot, unless the host is a clone of another member's host.
     id: NodeId,
     /// Address at which the member is reached.
     address: SocketAddr,
+    /// Number of processes that have started in this slot.
     boot: u32,
     /// Seconds by which the wall clock of the member is behind when it starts.
     clock_lag_seconds: u32,
@@ -77,17 +89,19 @@ struct Slot {
     dns_records: SortedMap<PeerName, Vec<SocketAddr>>,
     /// Highest epoch of its earlier processes.
     highest_earlier_epoch: u64,
+    /// End of the pause; `None` if the member was never paused, or has resumed.
     paused_until: Option<Instant>,
     /// Events that have arrived during a pause.
     waiting_events: VecDeque<MemberEvent>,
     /// Number of waiting events that it handles at once after a pause.
     events_per_resume_max: usize,
-    /// Requests of other members that it has not answered yet.
+    /// Requests of other members that it has not answered yet, by their local IDs.
     incoming_calls: SortedMap<CallId, RemoteCall>,
+    /// Local ID of the next incoming request.
     next_call_id: u64,
 }
 
-/// A request as its requester knows it.
+/// The slot of a requester, and the ID that it has given to its request.
 struct RemoteCall {
     requester: usize,
     call: CallId,
@@ -116,29 +130,31 @@ pub struct World {
     /// Future events, each with the slot of its member.
     queue: Queue<(usize, MemberEvent)>,
     timers: Timers,
+    /// Decides latency, loss, corruption, and the order of work after a pause.
     network_rng: Stream,
+    /// Parent of the seeds of the members.
     seed: Seed,
     /// Side of each member in a partition. Only members on the same side reach each other.
     sides: Vec<u8>,
-    /// Paths that lose everything, each from one member to another.
-    cut: BTreeSet<(usize, usize)>,
+    /// Paths that lose everything, each as the slots of the sender and the recipient.
+    cut_paths: BTreeSet<(usize, usize)>,
     /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
     pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
     pub corruption_ppm: u64,
     has_corrupted_datagram: bool,
-    /// Events reported by members, as far as the filter below selects them.
+    /// The events that members have reported and that `event_filter` has selected.
     pub reported_events: Vec<ReportedEvent>,
     /// Selects the reported events to keep; none by default. After a partition, ten thousand members report fifty
     /// million events.
     pub event_filter: fn(&Event) -> bool,
-    /// Time of the first ping to a crashed member (first index) from each other member (second index).
+    /// Time of the first ping to a crashed member from each other member, by the slots `(crashed, sender)`.
     pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
     /// Whether all invariants and transitions are checked after each step.
     pub is_checked: bool,
-    /// The epoch and the state that each observer last held about each member.
+    /// The epoch and the state that each observer last held about each member, by `(observer's slot, member's ID)`.
     last_claims: SortedMap<(usize, NodeId), (u64, State)>,
-    /// Number of events so far.
+    /// Number of queued events and timers that have been handled.
     pub events: u64,
     /// Number of datagrams sent.
     pub datagrams: u64,
@@ -171,6 +187,7 @@ pub fn address_of(member: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, b, c, d), 7946))
 }
 
+/// Returns the slot whose original address this is. It inverts [`address_of`].
 fn slot_at(address: SocketAddr) -> Option<usize> {
     match address {
         SocketAddr::V4(v4) => {
@@ -200,7 +217,7 @@ impl World {
             network_rng: seed.stream("swim network", 0),
             seed,
             sides: Vec::new(),
-            cut: BTreeSet::new(),
+            cut_paths: BTreeSet::new(),
             ingress_loss_ppm: BTreeMap::new(),
             corruption_ppm: 0,
             has_corrupted_datagram: false,
@@ -242,10 +259,11 @@ impl World {
             next_call_id: 0,
         });
         self.address_owners.push(slot);
-        self.sides.push(0);
+        self.sides.push(MAIN_SIDE);
         slot
     }
 
+    /// Puts all other members into the table of each member, without any message.
     fn introduce_all(&mut self) {
         let records: Vec<_> =
             self.slots.iter().filter_map(|slot| slot.swim.as_ref().map(|swim| *swim.record())).collect();
@@ -280,10 +298,11 @@ impl World {
             (0..SEED_MEMBERS.min(self.setting.members)).map(name_of).collect()
         };
         let elapsed_seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
+        let process_number = to_u64(member) << 16 | u64::from(slot.boot);
         let start = Start {
             wall: WallSeconds(WALL_START_SECONDS + elapsed_seconds - slot.clock_lag_seconds),
             remembered: None,
-            seed: self.seed.child("member", to_u64(member) << 16 | u64::from(slot.boot)),
+            seed: self.seed.child("member", process_number),
         };
         let swim = Swim::start(config, start, self.now).expect("a sound configuration");
         slot.swim = Some(Box::new(swim));
@@ -339,7 +358,7 @@ impl World {
         self.trace
     }
 
-    /// Adds a member that knows only the first three.
+    /// Starts a new member that knows only the seeds, and returns its slot.
     pub fn join(&mut self) -> usize {
         let slot = self.add_slot();
         self.start(slot);
@@ -389,17 +408,17 @@ impl World {
 
     /// Puts the first `count` members on the other side of a partition.
     pub fn split(&mut self, count: usize) {
-        self.sides[..count].fill(1);
+        self.sides[..count].fill(SPLIT_SIDE);
     }
 
     /// Puts all members on the same side again.
     pub fn reunite(&mut self) {
-        self.sides.fill(0);
+        self.sides.fill(MAIN_SIDE);
     }
 
     /// Cuts the path from one member to another, in this direction only.
     pub fn cut(&mut self, from: usize, to: usize) {
-        self.cut.insert((from, to));
+        self.cut_paths.insert((from, to));
     }
 
     /// Sets the number of datagrams per million that are lost.
@@ -444,7 +463,8 @@ impl World {
         self.run_until(self.now + duration);
     }
 
-    /// Runs until `is_done` returns true, or at most for `timeout`. Returns how long it took.
+    /// Runs until `is_done`, which is called after each `step`, returns true. Returns how long that took, or `None`
+    /// after `timeout`.
     pub fn run_until_done(
         &mut self,
         step: Duration,
@@ -483,6 +503,7 @@ impl World {
         self.drain(member);
     }
 
+    /// Handles an event, or queues it if the member is paused or earlier events are still waiting.
     fn dispatch(&mut self, member: usize, member_event: MemberEvent) {
         let slot = &mut self.slots[member];
         if let Some(until) = slot.paused_until {
@@ -503,6 +524,7 @@ impl World {
         self.drain(member);
     }
 
+    /// Ends the pause of a member, which then handles its timers and up to `events_per_resume_max` waiting events.
     fn resume(&mut self, member: usize) {
         self.slots[member].paused_until = None;
         // After a pause, a process may handle its timers first or the waiting events.
@@ -517,7 +539,7 @@ impl World {
             self.handle(member, member_event);
         }
         if !self.slots[member].waiting_events.is_empty() {
-            self.push(self.now + Duration::from_millis(20), member, MemberEvent::Resume);
+            self.push(self.now + RESUME_INTERVAL, member, MemberEvent::Resume);
         }
         if let Some(swim) = &mut self.slots[member].swim {
             swim.handle_timeout(self.now);
@@ -581,7 +603,7 @@ impl World {
                         self.answer_request_to_own_id(member, call, to)
                     }
                     Some(recipient) => {
-                        let at = self.now + self.latency() * 2;
+                        let at = self.now + self.random_latency() * 2;
                         self.push(at, recipient, MemberEvent::Asked { requester: member, call, input });
                     }
                     None => self.fail_request(member, call),
@@ -594,7 +616,7 @@ impl World {
                 };
                 let input = Input::Answered { call, from: self.slots[member].id, answer };
                 if self.sides[member] == self.sides[requester] {
-                    let at = self.now + self.latency() * 2;
+                    let at = self.now + self.random_latency() * 2;
                     self.push(at, requester, MemberEvent::Input(Box::new(input)));
                 } else {
                     self.fail_request(requester, call);
@@ -603,8 +625,11 @@ impl World {
             Output::Resolve(name) => {
                 let dns_record = self.slots[member].dns_records.get(&name).cloned();
                 // A name without a record resolves only if it is an address.
-                let addresses = dns_record.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
-                let at = self.now + self.latency();
+                let addresses = dns_record.unwrap_or_else(|| match name.as_str().parse() {
+                    Ok(address) => vec![address],
+                    Err(_) => Vec::new(),
+                });
+                let at = self.now + self.random_latency();
                 let input = Box::new(Input::Resolved { name, addresses });
                 self.push(at, member, MemberEvent::Input(input));
             }
@@ -621,6 +646,7 @@ impl World {
         }
     }
 
+    /// Tells a requester, one protocol period from now, that its request has failed.
     fn fail_request(&mut self, requester: usize, call: CallId) {
         let at = self.now + self.setting.timing.period;
         self.push(at, requester, MemberEvent::Input(Box::new(Input::Unanswered { call })));
@@ -630,7 +656,7 @@ impl World {
     fn reachable_slot(&self, from: usize, to: Target) -> Option<usize> {
         let recipient = *self.address_owners.get(slot_at(to.address)?)?;
         let is_reachable =
-            self.sides[from] == self.sides[recipient] && !self.cut.contains(&(from, recipient));
+            self.sides[from] == self.sides[recipient] && !self.cut_paths.contains(&(from, recipient));
         is_reachable.then_some(recipient)
     }
 
@@ -639,7 +665,7 @@ impl World {
         self.mix_into_trace(self.now.as_nanos() ^ to_u64(member) << 40 ^ to_u64(bytes.len()));
         let recipient = self.reachable_slot(member, to);
         let is_lost = self.setting.loss_ppm > 0 && self.network_rng.chance(self.setting.loss_ppm, 1_000_000);
-        let latency = self.latency();
+        let latency = self.random_latency();
         let fits_mtu = bytes.len() <= self.setting.datagram_bytes_max;
         let from = self.slots[member].id;
         let Some(recipient) = recipient else { return };
@@ -671,7 +697,8 @@ impl World {
         self.push(self.now + latency, recipient, MemberEvent::Datagram { from, via, bytes });
     }
 
-    fn latency(&mut self) -> Duration {
+    /// Draws the latency of one datagram.
+    fn random_latency(&mut self) -> Duration {
         let (low, high) = self.setting.latency;
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("a short time");
         Duration::from_nanos(self.network_rng.between(nanos(low), nanos(high)))

@@ -59,7 +59,7 @@ impl World {
         if to.id != Some(own_id) {
             return self.fail_request(member, call);
         }
-        let at = self.now + self.latency() * 2;
+        let at = self.now + self.random_latency() * 2;
         let input = Box::new(Input::Answered { call, from: own_id, answer: Answer::Pong });
         self.push(at, member, MemberEvent::Input(input));
     }

@@ -20,7 +20,7 @@ struct Timer {
 #[derive(Default)]
 pub(super) struct Timers {
     heap: Vec<Timer>,
-    /// Position of each member's timer in the heap.
+    /// Position of each member's timer in the heap, or [`NO_POSITION`], by the slot of the member.
     positions: Vec<usize>,
 }
 
