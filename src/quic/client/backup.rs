@@ -59,9 +59,9 @@ impl Client {
         out: &mut (impl AsyncWrite + Unpin),
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
-        let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(1);
         let write_output = async move {
-            while let Some(bytes) = receiver.recv().await {
+            while let Some(bytes) = chunk_receiver.recv().await {
                 let mut unwritten = &bytes[..];
                 while !unwritten.is_empty() {
                     match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, unwritten)).await? {
@@ -73,7 +73,7 @@ impl Client {
             poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
         };
         let (report, write_result) =
-            tokio::join!(biased; self.unless_closed(self.copy_cluster(sender, on_gap)), write_output);
+            tokio::join!(biased; self.unless_closed(self.copy_cluster(chunk_sender, on_gap)), write_output);
         write_result?;
         report?
     }
@@ -82,14 +82,14 @@ impl Client {
         let path = path.to_owned();
         let mut file =
             spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
-        let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(1);
         let write_task = spawn_blocking(move || {
-            while let Some(bytes) = receiver.blocking_recv() {
+            while let Some(bytes) = chunk_receiver.blocking_recv() {
                 file.write_all(&bytes)?;
             }
             io::Result::Ok(file)
         });
-        let report = self.unless_closed(self.copy_cluster(sender, on_gap)).await;
+        let report = self.unless_closed(self.copy_cluster(chunk_sender, on_gap)).await;
         let file = write_task.await.map_err(io::Error::other)??;
         let report = report??;
         spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
@@ -98,10 +98,10 @@ impl Client {
 
     async fn copy_cluster(
         &self,
-        mut sender: mpsc::Sender<Vec<u8>>,
+        mut chunk_sender: mpsc::Sender<Vec<u8>>,
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
-        online::copy(self, &mut sender, on_gap).await
+        online::copy(self, &mut chunk_sender, on_gap).await
     }
 }
 

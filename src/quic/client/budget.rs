@@ -44,7 +44,7 @@ pub struct MemoryShare(Arc<Share>);
 struct Share {
     budget: Budget,
     /// Size of a read, in bytes.
-    read_bytes: u32,
+    read_bytes_max: u32,
     /// Bytes of all reservations.
     reserved_bytes: AtomicUsize,
     /// Whether a reservation holds the overdraft.
@@ -67,11 +67,11 @@ pub struct Reservation {
 
 impl Budget {
     pub(super) fn share(&self, partition_count: u32) -> MemoryShare {
-        let read_bytes =
+        let read_bytes_max =
             (saturating_u32(BUDGET_BYTES) / partition_count.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         MemoryShare(Arc::new(Share {
             budget: self.clone(),
-            read_bytes,
+            read_bytes_max,
             reserved_bytes: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
             recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
@@ -82,8 +82,8 @@ impl Budget {
 }
 
 impl MemoryShare {
-    pub(super) fn read_bytes(&self) -> u32 {
-        self.0.read_bytes
+    pub(super) fn read_bytes_max(&self) -> u32 {
+        self.0.read_bytes_max
     }
 
     /// Returns the memory that the read of an unknown partition is expected to take.

@@ -62,8 +62,8 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
-        let wire = Transport::Simulated(transport, Box::new(credentials));
-        Client::with_transport(wire, CertificateReloader::default(), config, seed)
+        let simulated_transport = Transport::Simulated(transport, Box::new(credentials));
+        Client::with_transport(simulated_transport, CertificateReloader::default(), config, seed)
     }
 
     fn with_transport(

@@ -12,7 +12,7 @@ use quinn::{AsyncUdpSocket, VarInt};
 use tokio::time::{Instant, timeout_at};
 
 use super::expectations::Expectations;
-use super::node_connection::{Dialer, FailedDial, NodeConnection, Slot, Traffic};
+use super::node_connection::{ConnectionSlot, Dialer, FailedDial, NodeConnection, StreamKind};
 use super::request_stream::RequestStream;
 use crate::application::access::{CertificateId, DenialKind, Sender};
 use crate::base::id::{ClusterName, NodeId, PeerName};
@@ -43,7 +43,7 @@ pub(super) struct Connections {
     certificate_generation: Signal<u64>,
     pub(super) cluster: ClusterName,
     pub(super) expectations: Mutex<Expectations>,
-    node_connections: Mutex<SortedMap<PeerName, Arc<Slot>>>,
+    node_connections: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
     /// The last failed dial of each address that was not reached since. Unlike its slot, it can be read during the next dial.
     failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
@@ -103,7 +103,7 @@ impl Connections {
             Ok(_) | Err(_) => false,
         };
         if is_refused {
-            Box::pin(self.check_certificate_is_current(stream.generation())).await?;
+            Box::pin(self.check_certificate_is_current(stream.certificate_generation())).await?;
         }
         outcome
     }
@@ -127,13 +127,14 @@ impl Connections {
         address: &PeerName,
         connect_deadline: Instant,
         deadline: Instant,
-        traffic: Traffic,
+        stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
-        match self.existing_stream(address, traffic) {
+        match self.existing_stream(address, stream_kind) {
             Some(request_stream) => Ok(request_stream),
             // The box keeps the state of a dial out of the future of every request.
             None => {
-                Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, deadline, traffic)).await
+                Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, deadline, stream_kind))
+                    .await
             }
         }
     }
@@ -143,13 +144,14 @@ impl Connections {
         address: &PeerName,
         mut connect_deadline: Instant,
         deadline: Instant,
-        traffic: Traffic,
+        stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();
         let not_connected = |_| Failure::NotSent(self.not_connected_reason(address));
-        let failed_dial = timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected)?.failure();
+        let failed_dial =
+            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected)?.failed_dial();
         if let Some(failed_dial) = failed_dial
             && let Some(refusal) = failed_dial.refusal(generation, requested_at)
         {
@@ -164,9 +166,10 @@ impl Connections {
             }
             connect_deadline = deadline;
         }
-        let stream = timeout_at(connect_deadline, self.request_stream(slot, address, requested_at, traffic))
-            .await
-            .map_err(not_connected)?;
+        let stream =
+            timeout_at(connect_deadline, self.stream_or_dial(slot, address, requested_at, stream_kind))
+                .await
+                .map_err(not_connected)?;
         if matches!(stream, Err(Failure::Refused(_))) {
             self.check_certificate_is_current(generation).await?;
         }
@@ -180,9 +183,9 @@ impl Connections {
         let mut refusal_reasons = SortedMap::new();
         for (address, slot) in lock(&self.node_connections).iter() {
             let failed_dial = match slot.try_lock() {
-                Ok(node_connection) => node_connection.failure(),
+                Ok(node_connection) => node_connection.failed_dial(),
                 // A dial in progress holds the lock.
-                Err(_) => self.last_failure(address),
+                Err(_) => self.last_failed_dial(address),
             };
             if let Some(failed_dial) = failed_dial
                 && let Some(refusal) = failed_dial.refusal(generation, now)
@@ -198,14 +201,18 @@ impl Connections {
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
-    pub(super) fn existing_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
+    pub(super) fn existing_stream(
+        &self,
+        address: &PeerName,
+        stream_kind: StreamKind,
+    ) -> Option<RequestStream> {
         let node_connections = lock(&self.node_connections);
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
-        let stream = match traffic {
-            Traffic::Requests => node_connection.request_stream.as_ref(),
+        let stream = match stream_kind {
+            StreamKind::Requests => node_connection.main_stream.as_ref(),
             // Each long poll picks the least loaded stream.
-            Traffic::LongPolls => None,
-            Traffic::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
+            StreamKind::LongPolls => None,
+            StreamKind::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
         };
         stream.filter(|stream| stream.is_open()).cloned()
     }
@@ -232,36 +239,36 @@ impl Connections {
 
     /// Returns why there is no connection to this address yet.
     fn not_connected_reason(&self, address: &PeerName) -> String {
-        match self.last_failure(address) {
+        match self.last_failed_dial(address) {
             Some(failed_dial) => failed_dial.error.reason,
             None => "it does not answer".to_owned(),
         }
     }
 
-    fn last_failure(&self, address: &PeerName) -> Option<FailedDial> {
+    fn last_failed_dial(&self, address: &PeerName) -> Option<FailedDial> {
         lock(&self.failed_dials).get(address).cloned()
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
-    async fn request_stream(
+    async fn stream_or_dial(
         &self,
-        slot: Arc<Slot>,
+        slot: Arc<ConnectionSlot>,
         address: &PeerName,
         requested_at: Instant,
-        traffic: Traffic,
+        stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         let mut node_connection = slot.lock_owned().await;
-        if let Some(request_stream) = node_connection.request_stream.clone()
+        if let Some(request_stream) = node_connection.main_stream.clone()
             && request_stream.is_open()
         {
-            return node_connection.stream_for(traffic, request_stream).await;
+            return node_connection.stream_for(stream_kind, request_stream).await;
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
-        if let Some(failure) = node_connection.failure()
-            && failure.generation == self.certificate_generation.get()
-            && failure.ended_at > requested_at
+        if let Some(failed_dial) = node_connection.failed_dial()
+            && failed_dial.generation == self.certificate_generation.get()
+            && failed_dial.ended_at > requested_at
         {
-            return Err(failure.error.into());
+            return Err(failed_dial.error.into());
         }
         let dialer = Dialer {
             endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED_REASON.to_owned()))?,
@@ -271,15 +278,16 @@ impl Connections {
         };
         let failed_dials = Arc::clone(&self.failed_dials);
         let address = address.clone();
-        let publish_last_failure = move |node_connection: &NodeConnection| match node_connection.failure() {
-            Some(failure) => lock(&failed_dials).insert(address.clone(), failure),
+        let publish_last_failure = move |node_connection: &NodeConnection| match node_connection.failed_dial()
+        {
+            Some(failed_dial) => lock(&failed_dials).insert(address.clone(), failed_dial),
             None => lock(&failed_dials).remove(&address),
         };
         publish_last_failure(&node_connection);
         let dial_task = tokio::spawn(async move {
             let dial_result = dialer.dial(&mut node_connection).await;
             publish_last_failure(&node_connection);
-            node_connection.stream_for(traffic, dial_result?).await
+            node_connection.stream_for(stream_kind, dial_result?).await
         });
         dial_task.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
     }

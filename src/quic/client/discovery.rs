@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::node_connection::Traffic;
+use super::node_connection::StreamKind;
 use super::{Client, Transport};
 use crate::base::id::PeerName;
 use crate::base::time;
@@ -40,7 +40,7 @@ impl Client {
         spawn(async move {
             let deadline = Instant::now() + DISCOVERY_INTERVAL;
             let reply =
-                shared.attempt(&address, Request::Members, deadline, deadline, Traffic::Requests).await;
+                shared.attempt(&address, Request::Members, deadline, deadline, StreamKind::Requests).await;
             let Ok(Reply::Members(members)) = reply else { return };
             shared.nodes().set_members(&members);
             if let Transport::Quic(connections) = &shared.transport {

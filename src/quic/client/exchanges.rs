@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
-use super::node_connection::Traffic;
+use super::node_connection::StreamKind;
 use super::{BoxedFuture, Client};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
@@ -42,7 +42,7 @@ struct RunningLink {
 /// A channel, and the callers that wait for it.
 pub(super) struct Link {
     state: Mutex<LinkState>,
-    wake_task: Notify,
+    task_wakeup: Notify,
 }
 
 struct LinkState {
@@ -54,7 +54,7 @@ struct LinkState {
 }
 
 /// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
-pub(super) struct Ticket {
+pub(super) struct PendingOutcome {
     link: Arc<Link>,
     outcome: oneshot::Receiver<Outcome>,
     /// `None` once the request has an outcome or is withdrawn.
@@ -80,7 +80,7 @@ impl Exchanges {
         let start_link = || {
             let channel = Channel::new(direction, self.client.random_stream("exchanges"));
             let state = Mutex::new(LinkState { channel, callers: SortedMap::new(), last_progress_at: None });
-            let link = Arc::new(Link { state, wake_task: Notify::new() });
+            let link = Arc::new(Link { state, task_wakeup: Notify::new() });
             let task = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
             RunningLink { link, task: self.client.spawn(&self.runtime, task) }
         };
@@ -90,7 +90,7 @@ impl Exchanges {
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
     pub(super) fn last_progress_at(&self, address: &PeerName) -> Option<Instant> {
         let last_reply_at = lock(&self.link(Direction::Read, address).state).last_progress_at;
-        last_reply_at.max(self.client.last_progress_at(address, Traffic::Exchanges(Direction::Read)))
+        last_reply_at.max(self.client.last_progress_at(address, StreamKind::Exchanges(Direction::Read)))
     }
 
     /// Sends a request to a node once, in an exchange or alone.
@@ -100,7 +100,7 @@ impl Exchanges {
         addressed: Addressed,
         payload: Option<Payload>,
         is_standalone: bool,
-    ) -> Ticket {
+    ) -> PendingOutcome {
         let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
         let link = self.link(direction, address);
         let (caller, outcome) = oneshot::channel();
@@ -124,10 +124,10 @@ impl Exchanges {
             let mut state = lock(&link.state);
             let tag = state.channel.submit(addressed, payload);
             state.callers.insert(tag, caller);
-            link.wake_task.notify_one();
+            link.task_wakeup.notify_one();
             Delivery::InExchange { tag }
         };
-        Ticket { link, outcome, delivery: Some(delivery) }
+        PendingOutcome { link, outcome, delivery: Some(delivery) }
     }
 }
 
@@ -171,7 +171,7 @@ impl Link {
             let mut has_just_connected = false;
             tokio::select! {
                 biased;
-                Some(Ok((exchange_number, outcome))) = exchanges_in_flight.join_next() => self.answered(&client, exchange_number, outcome),
+                Some(Ok((exchange_number, outcome))) = exchanges_in_flight.join_next() => self.on_exchange_outcome(&client, exchange_number, outcome),
                 Some(dial_result) = async { Some(pending_dial.as_mut()?.await) } => {
                     pending_dial = None;
                     match dial_result {
@@ -179,7 +179,7 @@ impl Link {
                         Err(failure) => self.update_channel(|channel| channel.fail_queued(&failure)),
                     }
                 }
-                () = self.wake_task.notified() => {}
+                () = self.task_wakeup.notified() => {}
                 () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
             }
             // Callers that were woken together share an exchange.
@@ -187,7 +187,7 @@ impl Link {
             // Requests wait for a connection in the queue, from which they can still be withdrawn.
             let may_dial = pending_dial.is_none() && !has_just_connected;
             if may_dial && lock(&self.state).channel.has_queued() {
-                pending_dial = client.dial(&address, Traffic::Exchanges(direction));
+                pending_dial = client.dial(&address, StreamKind::Exchanges(direction));
             }
             while pending_dial.is_none() {
                 let Some((exchange_number, request)) = lock(&self.state).channel.next_exchange(client.now())
@@ -205,7 +205,7 @@ impl Link {
                 // The first poll queues the request at its stream. Tasks might do that in another order.
                 match core::future::poll_fn(|context| Poll::Ready(exchange.as_mut().poll(context))).await {
                     Poll::Ready((exchange_number, outcome)) => {
-                        self.answered(&client, exchange_number, outcome)
+                        self.on_exchange_outcome(&client, exchange_number, outcome)
                     }
                     Poll::Pending => {
                         exchanges_in_flight.spawn(exchange);
@@ -215,7 +215,7 @@ impl Link {
         }
     }
 
-    fn answered(&self, client: &Client, exchange_number: u64, outcome: Result<Reply, Failure>) {
+    fn on_exchange_outcome(&self, client: &Client, exchange_number: u64, outcome: Result<Reply, Failure>) {
         self.update_channel(|channel| channel.answered(client.now(), exchange_number, outcome));
     }
 
@@ -231,7 +231,7 @@ impl Link {
     }
 }
 
-impl Ticket {
+impl PendingOutcome {
     /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns `false` if it was sent.
     pub(super) fn keep_last(&self, kept_count: usize) -> bool {
         let Some(Delivery::InExchange { tag }) = self.delivery else { return false };
@@ -265,7 +265,7 @@ impl Ticket {
     }
 }
 
-impl Future for Ticket {
+impl Future for PendingOutcome {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
@@ -276,7 +276,7 @@ impl Future for Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for PendingOutcome {
     fn drop(&mut self) {
         self.withdraw();
     }

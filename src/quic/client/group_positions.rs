@@ -19,7 +19,7 @@ const POSITIONS_PER_TRANSACTION: usize = OPERATIONS_MAX - 1;
 #[derive(Clone)]
 #[doc(alias = "CommittedOffsets")]
 pub struct GroupPositions {
-    pub(super) partitions: Arc<PartitionManager>,
+    pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
     pub(super) keys: GroupKeys,
 }
@@ -30,7 +30,7 @@ impl GroupPositions {
     pub fn new(partitions: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
         let topic = topic.into();
         let keys = GroupKeys::new(&partitions.client().namespace.name(group), &topic);
-        GroupPositions { partitions, topic, keys }
+        GroupPositions { manager: partitions, topic, keys }
     }
 
     /// Returns the name and the topic of each group that has stored positions, and that the client may read.
@@ -130,7 +130,7 @@ impl GroupPositions {
     ///
     /// Fails like [`Consumer::next`], including when the offset is out of range.
     pub async fn find(&self, partition: u32, at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
-        let mut consumer = Consumer::new(self.partitions.clone(), &self.topic, partition, at);
+        let mut consumer = Consumer::new(self.manager.clone(), &self.topic, partition, at);
         loop {
             consumer.probe().await?;
             if let Some(position) = consumer.position() {
@@ -168,7 +168,7 @@ impl GroupPositions {
             return Ok(());
         }
         let mut end_positions = Vec::new();
-        for partition in 0..self.partitions.partitions(&self.topic)? {
+        for partition in 0..self.manager.partitions(&self.topic)? {
             end_positions.push((self.keys.position(partition), self.find(partition, StartAt::Latest).await?));
         }
         let client = self.unprefixed_client().begin_operation().await.map_err(PartitionError::from)?;
@@ -184,6 +184,6 @@ impl GroupPositions {
 
     /// Returns a client without a prefix.
     pub(super) fn unprefixed_client(&self) -> Client {
-        self.partitions.client().without_prefix()
+        self.manager.client().without_prefix()
     }
 }

@@ -134,7 +134,7 @@ struct MemberView {
     /// The voters, if it has applied every entry that it knows to be committed.
     voters: Option<Vec<NodeId>>,
     /// Time at which its health has arrived.
-    answered_at: Option<Instant>,
+    health_received_at: Option<Instant>,
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
@@ -172,7 +172,7 @@ impl MemberHealth {
         self.health.as_ref()?.vitals.as_ref()
     }
 
-    fn advance_clock(&mut self, elapsed: Duration) {
+    fn advance_wall_clock(&mut self, elapsed: Duration) {
         if let Some(health) = &mut self.health
             && let Some(vitals) = &mut health.vitals
             && let Some(clock) = &mut vitals.wall_clock
@@ -209,9 +209,9 @@ impl Client {
         let mut pending_joins = Vec::new();
         let mut ready_members = ReadyMembers::new();
         let mut is_list_current = false;
-        let mut answer_times = Vec::new();
+        let mut health_receipt_times = Vec::new();
         for (member, view) in reports {
-            answer_times.push(view.answered_at);
+            health_receipt_times.push(view.health_received_at);
             if Some(member.node) == member_list.leader {
                 pending_joins = view.pending_joins;
                 is_list_current = view.voters == Some(voters_of(&member_list));
@@ -233,12 +233,12 @@ impl Client {
                 member.stop_obstacle = Some(StopObstacle::MembershipChanges);
             }
         }
-        for (member, answered_at) in members.iter_mut().zip(answer_times) {
-            if let Some(answered_at) = answered_at {
-                member.advance_clock(answered_at.elapsed());
+        for (member, health_received_at) in members.iter_mut().zip(health_receipt_times) {
+            if let Some(health_received_at) = health_received_at {
+                member.advance_wall_clock(health_received_at.elapsed());
             }
         }
-        set_lags(&mut members, &member_list);
+        fill_in_lags(&mut members, &member_list);
         let may_stop_each_member = members.iter().all(|member| member.stop_obstacle.is_none());
         let tolerated_failures = match &metadata {
             Some(metadata) if may_stop_each_member => {
@@ -319,7 +319,7 @@ impl Client {
             report.not_ready = health.ready.as_ref().err().map(ToString::to_string);
             report.problems.clone_from(&health.problems);
             view.pending_joins.clone_from(&health.pending_joins);
-            view.answered_at = Some(Instant::now());
+            view.health_received_at = Some(Instant::now());
         } else {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let readiness = status.check_ready();
@@ -331,8 +331,8 @@ impl Client {
 }
 
 /// Returns whether the leader has sent this list. That of a follower lacks the progress, and may be far behind.
-fn is_from_leader(members: &Members) -> bool {
-    members.members.iter().any(|member| member.matched.is_some())
+fn is_from_leader(member_list: &Members) -> bool {
+    member_list.members.iter().any(|member| member.matched.is_some())
 }
 
 /// Returns whether a later list from the leader has the same voters as an earlier one.
@@ -344,11 +344,11 @@ fn quorum_size(voters: &[NodeId]) -> usize {
     voters.len() / 2 + 1
 }
 
-fn voters_of(members: &Members) -> Vec<NodeId> {
-    members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
+fn voters_of(member_list: &Members) -> Vec<NodeId> {
+    member_list.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node).collect()
 }
 
-fn set_lags(members: &mut [MemberHealth], member_list: &Members) {
+fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
     let indexes_of = |member: &MemberHealth| Some(member.status.as_ref()?.raft.as_ref()?.indexes);
     let commit_indexes = members.iter().filter_map(indexes_of).map(|indexes| indexes.commit);
     let Some(commit_index) = commit_indexes.max() else { return };
@@ -369,11 +369,11 @@ fn set_lags(members: &mut [MemberHealth], member_list: &Members) {
 /// Returns how many nodes the quorum and each partition can spare.
 ///
 /// Of the voters and of each ISR, only the nodes that the worst connected ready node reaches count.
-fn spare_node_count(ready_members: &ReadyMembers, members: &Members, metadata: &Metadata) -> usize {
+fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {
     let spare_count = |nodes: &[NodeId], needed: usize| {
         reachable_counts(nodes, ready_members).min().unwrap_or(0).saturating_sub(needed)
     };
-    let voters = voters_of(members);
+    let voters = voters_of(member_list);
     let mut spare_min = spare_count(&voters, quorum_size(&voters));
     for (_, topic) in metadata.topics() {
         for partition_state in &topic.partitions {
@@ -386,15 +386,15 @@ fn spare_node_count(ready_members: &ReadyMembers, members: &Members, metadata: &
 
 /// Returns the number of under-replicated partitions, and those that span too few racks.
 fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
-    let racks = Racks::of(metadata);
+    let rack_layout = Racks::of(metadata);
     let mut under_replicated = 0;
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
         for (partition, partition_state) in (0..).zip(&topic.partitions) {
-            if racks.is_under_replicated(partition_state, topic.spec.replicas) {
+            if rack_layout.is_under_replicated(partition_state, topic.spec.replicas) {
                 under_replicated += 1;
             }
-            if let Some(Crowding { rack, replicas }) = racks.crowding(partition_state.settled()) {
+            if let Some(Crowding { rack, replicas }) = rack_layout.crowding(partition_state.settled()) {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }
@@ -421,17 +421,17 @@ fn reachable_counts<'a>(
 fn stop_obstacle(
     node: NodeId,
     ready_members: &ReadyMembers,
-    members: &Members,
+    member_list: &Members,
     metadata: Option<&Metadata>,
 ) -> Option<StopObstacle> {
     let Some(metadata) = metadata else { return Some(StopObstacle::NoLeader) };
-    if members.is_joint {
+    if member_list.is_joint {
         return Some(StopObstacle::MembershipChanges);
     }
     let without_node = |nodes: &[NodeId]| -> Vec<NodeId> {
         nodes.iter().copied().filter(|other_node| *other_node != node).collect()
     };
-    let voters = voters_of(members);
+    let voters = voters_of(member_list);
     // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
     let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
     let needed = quorum_size(&voters);

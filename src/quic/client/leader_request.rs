@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connections::CLOSED_REASON;
-use super::exchanges::Ticket;
+use super::exchanges::PendingOutcome;
 use super::lifecycle::Stage;
 use super::partition_manager::NO_METADATA_REASON;
 use crate::base::backoff::Backoff;
@@ -42,19 +42,19 @@ const LEADER_CHANGED_REASON: &str = "no answer before the leader changed";
 
 /// A partition, by the name of its topic.
 pub(super) struct TargetPartition {
-    pub(super) partitions: Arc<PartitionManager>,
+    pub(super) manager: Arc<PartitionManager>,
     pub(super) topic: String,
     pub(super) number: u32,
 }
 
 impl TargetPartition {
     pub(super) fn route(&self) -> Result<Route, PartitionError> {
-        self.partitions.route(&self.topic, RouteBy::Partition(self.number))
+        self.manager.route(&self.topic, RouteBy::Partition(self.number))
     }
 
     /// Returns the error for a write with `acks=all`, if the metadata shows too few in-sync replicas.
     fn isr_shortage(&self) -> Option<PartitionRequestError> {
-        self.partitions.with_metadata(|metadata| {
+        self.manager.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let partition = topic.partitions.get(to_usize(self.number))?;
             let in_sync = partition.in_sync.len();
@@ -64,7 +64,7 @@ impl TargetPartition {
         })
     }
 
-    fn view(&self) -> PartitionView {
+    fn metadata_view(&self) -> PartitionView {
         PartitionView { route: self.route().ok(), is_below_min_isr: self.isr_shortage().is_some() }
     }
 }
@@ -107,7 +107,7 @@ pub(super) struct LeaderRequest {
     question: Question,
     /// The records, if the request appends a batch.
     payload: Option<Payload>,
-    expected: ExpectedLog,
+    expected_log: ExpectedLog,
     call: PartitionCall,
     route: Option<Route>,
     state: State,
@@ -123,11 +123,11 @@ pub(super) struct LeaderRequest {
 
 enum State {
     /// Waits for the answer to an attempt.
-    Waiting(Ticket),
+    Waiting(PendingOutcome),
     /// Waits for the answer to whether the leader admits the batch.
-    Probing(Ticket),
+    Probing(PendingOutcome),
     /// Waits until a time, or until the metadata differs from this view.
-    BackingOff { until: Instant, view: PartitionView },
+    BackingOff { until: Instant, metadata_view: PartitionView },
     /// Waits for metadata from after this time, because the local copy lacks the partition.
     Refreshing { since: Instant },
     /// Has its result, from this cluster if the answer names one.
@@ -149,12 +149,12 @@ impl LeaderRequest {
     /// Sends the first attempt of a request that is safe to repeat.
     pub(super) fn begin(
         target: &TargetPartition,
-        expected: ExpectedLog,
+        expected_log: ExpectedLog,
         question: Question,
         deadline: time::Instant,
     ) -> LeaderRequest {
         let unlimited_retry_window = Duration::MAX;
-        let mut request = LeaderRequest::new(expected, question, deadline, unlimited_retry_window);
+        let mut request = LeaderRequest::new(expected_log, question, deadline, unlimited_retry_window);
         request.attempt(target, None);
         request
     }
@@ -174,7 +174,7 @@ impl LeaderRequest {
     }
 
     fn new(
-        expected: ExpectedLog,
+        expected_log: ExpectedLog,
         question: Question,
         deadline: time::Instant,
         retry_window: Duration,
@@ -184,10 +184,10 @@ impl LeaderRequest {
         LeaderRequest {
             question,
             payload: None,
-            expected,
+            expected_log,
             call,
             route: None,
-            state: State::BackingOff { until: now, view: PartitionView::default() },
+            state: State::BackingOff { until: now, metadata_view: PartitionView::default() },
             next_leader_check_at: now,
             backoff: Duration::ZERO,
             is_batch_refused: false,
@@ -219,18 +219,18 @@ impl LeaderRequest {
 
     /// Makes an attempt. A batch must follow its `predecessor`, if that is still in flight.
     fn attempt(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) {
-        if target.partitions.client().has_reached(Stage::Stopping) {
+        if target.manager.client().has_reached(Stage::Stopping) {
             return self.on_not_sent(target, ClientError::Closed.into());
         }
-        if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
+        if let Err(unanswered) = self.call.begin(target.manager.client().now()) {
             return self.fail(unanswered);
         }
-        let is_standalone = !target.partitions.has_exchanges();
+        let is_standalone = !target.manager.supports_exchanges();
         let error = match target.route() {
             Ok(route) if self.bound_partition().is_some_and(|partition| partition != route.partition) => {
                 PartitionError::TopicReplaced(target.topic.clone())
             }
-            Ok(route) if self.expected.epoch.is_some_and(|epoch| epoch != route.epoch) => {
+            Ok(route) if self.expected_log.epoch.is_some_and(|epoch| epoch != route.epoch) => {
                 return self
                     .fail(Unanswered::Refused(PartitionRequestError::EpochFenced { current: route.epoch }));
             }
@@ -262,8 +262,8 @@ impl LeaderRequest {
 
     /// Returns the partition to which the request is bound: by its caller, or by an attempt that may have changed it.
     fn bound_partition(&self) -> Option<PartitionId> {
-        if self.expected.partition.is_some() {
-            return self.expected.partition;
+        if self.expected_log.partition.is_some() {
+            return self.expected_log.partition;
         }
         let last_route = self.route.as_ref()?;
         let may_have_written = self.payload.is_some() && self.call.failure_without_effect().is_none();
@@ -294,11 +294,11 @@ impl LeaderRequest {
         let batch_bytes = self.payload.as_ref().map_or(0, Payload::bytes);
         let send_question = |question, payload| {
             let addressed = Addressed { partition: route.partition, epoch: route.epoch, question };
-            target.partitions.exchanges().send(&route.address, addressed, payload, is_standalone)
+            target.manager.exchanges().send(&route.address, addressed, payload, is_standalone)
         };
         let needs_probe = self.is_batch_refused
             && batch_bytes > UNPROBED_BATCH_BYTES_MAX
-            && target.partitions.has_fencing();
+            && target.manager.supports_batch_fencing();
         self.state = if needs_probe && let Some(acks) = acks {
             State::Probing(send_question(Question::Admits(acks, saturating_u32(batch_bytes)), None))
         } else {
@@ -315,12 +315,16 @@ impl LeaderRequest {
 
     /// Schedules the next attempt.
     fn back_off(&mut self, target: &TargetPartition) {
-        let view = target.view();
+        let metadata_view = target.metadata_view();
         // The metadata may have named another leader while the attempt was on its way.
-        let has_new_leader = view.route.is_some() && self.route.is_some() && view.route != self.route;
-        self.backoff =
-            if has_new_leader && !view.is_below_min_isr { BACKOFF.min } else { BACKOFF.after(self.backoff) };
-        self.state = State::BackingOff { until: Instant::now() + self.backoff, view };
+        let has_new_leader =
+            metadata_view.route.is_some() && self.route.is_some() && metadata_view.route != self.route;
+        self.backoff = if has_new_leader && !metadata_view.is_below_min_isr {
+            BACKOFF.min
+        } else {
+            BACKOFF.after(self.backoff)
+        };
+        self.state = State::BackingOff { until: Instant::now() + self.backoff, metadata_view };
     }
 
     /// Handles the outcome of an attempt or of a probe.
@@ -339,7 +343,7 @@ impl LeaderRequest {
             };
         }
         if matches!(reply, Err(Failure::Refused(_)))
-            && let Some(denial) = target.partitions.client().denial()
+            && let Some(denial) = target.manager.client().denial()
         {
             self.state = State::Ended { cluster, result: Err(self.call.error_after_client_failure(denial)) };
             return;
@@ -370,7 +374,7 @@ impl LeaderRequest {
         target: &TargetPartition,
         read_timeout: Duration,
     ) -> Result<(), Unanswered> {
-        self.call.extend(target.partitions.client().now() + read_timeout);
+        self.call.extend(target.manager.client().now() + read_timeout);
         while self.result().is_none() {
             self.advance(target, Some(read_timeout)).await?;
         }
@@ -383,13 +387,13 @@ impl LeaderRequest {
         target: &TargetPartition,
         read_timeout: Option<Duration>,
     ) -> Result<(), Unanswered> {
-        let client = target.partitions.client();
+        let client = target.manager.client();
         let deadline = client.wake_at(self.call.deadline());
-        let ticket = match &mut self.state {
+        let pending_outcome = match &mut self.state {
             State::Ended { .. } => return Ok(()),
-            State::Waiting(ticket) | State::Probing(ticket) => ticket,
+            State::Waiting(pending_outcome) | State::Probing(pending_outcome) => pending_outcome,
             State::Refreshing { since } => {
-                match timeout_at(deadline, Box::pin(target.partitions.refresh_after_miss(*since))).await {
+                match timeout_at(deadline, Box::pin(target.manager.refresh_after_miss(*since))).await {
                     Ok(Ok(())) => self.attempt(target, None),
                     Ok(Err(error)) => {
                         let unanswered = self.call.error_after_client_failure(error);
@@ -402,12 +406,12 @@ impl LeaderRequest {
                 }
                 return Ok(());
             }
-            State::BackingOff { until, view } => {
+            State::BackingOff { until, metadata_view } => {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.min(*until)) => {}
                     // The backoff doubles before its next use, so this restarts it at its minimum.
-                    () = target.partitions.wait_until(|| target.view() != *view) => self.backoff = BACKOFF.min / 2,
+                    () = target.manager.wait_until(|| target.metadata_view() != *metadata_view) => self.backoff = BACKOFF.min / 2,
                     () = client.reached(Stage::Stopping) => {}
                 }
                 self.attempt(target, None);
@@ -415,8 +419,11 @@ impl LeaderRequest {
             }
         };
         let wake_at = deadline.min(self.next_leader_check_at);
-        if let Ok(outcome_unless_closed) = timeout_at(wake_at, client.unless_closed(&mut *ticket)).await {
-            let outcome = outcome_unless_closed.unwrap_or_else(|_| withdraw_attempt(ticket, CLOSED_REASON));
+        if let Ok(outcome_unless_closed) =
+            timeout_at(wake_at, client.unless_closed(&mut *pending_outcome)).await
+        {
+            let outcome =
+                outcome_unless_closed.unwrap_or_else(|_| withdraw_attempt(pending_outcome, CLOSED_REASON));
             self.on_outcome(target, outcome);
             return Ok(());
         }
@@ -426,7 +433,7 @@ impl LeaderRequest {
         if !is_deletion
             && let Some(read_timeout) = read_timeout
             && let Some(route) = &self.route
-            && let Some(last_progress_at) = target.partitions.exchanges().last_progress_at(&route.address)
+            && let Some(last_progress_at) = target.manager.exchanges().last_progress_at(&route.address)
         {
             self.call.extend(client.now() + read_timeout - last_progress_at.elapsed());
         }
@@ -448,7 +455,7 @@ impl LeaderRequest {
             };
             return Err(Unanswered::TooLate(format!("{}: {reason}", route.address)));
         }
-        let outcome = withdraw_attempt(ticket, reason);
+        let outcome = withdraw_attempt(pending_outcome, reason);
         self.on_outcome(target, outcome);
         Ok(())
     }
@@ -457,12 +464,12 @@ impl LeaderRequest {
     ///
     /// Returns whether the batch is now on its way, or written.
     pub(super) fn resend_if_failed(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
-        if let State::Waiting(ticket) = &mut self.state {
+        if let State::Waiting(pending_outcome) = &mut self.state {
             let has_leader_changed = target.route().ok() != self.route;
-            if let Some(outcome) = ticket.take_outcome() {
+            if let Some(outcome) = pending_outcome.take_outcome() {
                 self.on_outcome(target, outcome);
             } else if has_leader_changed {
-                let outcome = withdraw_attempt(ticket, LEADER_CHANGED_REASON);
+                let outcome = withdraw_attempt(pending_outcome, LEADER_CHANGED_REASON);
                 self.on_outcome(target, outcome);
             }
         }
@@ -481,15 +488,15 @@ impl LeaderRequest {
         target: &TargetPartition,
         kept_count: usize,
     ) -> Option<String> {
-        if let State::Waiting(ticket) = &mut self.state
-            && let Some(outcome) = ticket.take_outcome()
+        if let State::Waiting(pending_outcome) = &mut self.state
+            && let Some(outcome) = pending_outcome.take_outcome()
         {
             self.on_outcome(target, outcome);
         }
         let failure_reason = self.call.failure_without_effect()?;
         match &self.state {
-            State::Waiting(ticket) => {
-                let is_unsent = ticket.keep_last(kept_count);
+            State::Waiting(pending_outcome) => {
+                let is_unsent = pending_outcome.keep_last(kept_count);
                 if !is_unsent {
                     return None;
                 }
@@ -520,8 +527,8 @@ impl LeaderRequest {
 }
 
 /// Ends an attempt that has no answer, and returns its outcome.
-fn withdraw_attempt(ticket: &mut Ticket, reason: &str) -> Outcome {
-    let was_never_sent = ticket.withdraw();
+fn withdraw_attempt(pending_outcome: &mut PendingOutcome, reason: &str) -> Outcome {
+    let was_never_sent = pending_outcome.withdraw();
     let reason = reason.to_owned();
     let failure = if was_never_sent { Failure::NotSent(reason) } else { Failure::Lost(reason) };
     (None, Err(failure))

@@ -200,12 +200,15 @@ impl ClientSession {
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         let namespace = &self.client().namespace;
         let prefixed_transaction = namespace.transaction(transaction.clone());
-        let prefixed_result = self.execute(&prefixed_transaction).await?;
+        let prefixed_result = self.transact_prefixed(&prefixed_transaction).await?;
         Ok(namespace.transacted(prefixed_result))
     }
 
     /// Applies a transaction exactly once. Its keys must already have the client's prefix.
-    pub(super) async fn execute(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
+    pub(super) async fn transact_prefixed(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<Transacted, ClientError> {
         self.client().require_store().await?;
         let command = transaction.encode();
         if let Some(result) = decode_transacted(self.propose(command.clone()).await?)? {

@@ -36,34 +36,34 @@ enum Confirmation {
 
 /// The kinds of requests that have streams of their own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Traffic {
+pub(super) enum StreamKind {
     Requests,
     LongPolls,
     Exchanges(Direction),
 }
 
-impl Traffic {
-    pub(super) fn of(request: &Request) -> Traffic {
+impl StreamKind {
+    pub(super) fn of(request: &Request) -> StreamKind {
         let is_standalone = matches!(request, Request::Ask { .. });
         match request.direction() {
-            Some(direction) if !is_standalone => Traffic::Exchanges(direction),
+            Some(direction) if !is_standalone => StreamKind::Exchanges(direction),
             // A standalone read may wait for records.
-            Some(Direction::Read) => Traffic::LongPolls,
-            _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
-            _ => Traffic::Requests,
+            Some(Direction::Read) => StreamKind::LongPolls,
+            _ if matches!(request, Request::FollowMetadata { .. }) => StreamKind::LongPolls,
+            _ => StreamKind::Requests,
         }
     }
 }
 
 /// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
-pub(super) type Slot = AsyncMutex<NodeConnection>;
+pub(super) type ConnectionSlot = AsyncMutex<NodeConnection>;
 
 #[derive(Default)]
 pub(super) struct NodeConnection {
     /// The node that has answered at this address.
     pub(super) node: Option<NodeId>,
     /// The main stream, which carries plain requests.
-    pub(super) request_stream: Option<RequestStream>,
+    pub(super) main_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     long_poll_streams: Vec<RequestStream>,
     pub(super) exchange_streams: SortedMap<Direction, RequestStream>,
@@ -87,7 +87,7 @@ pub(super) struct FailedDial {
 }
 
 /// A node's refusal of the client's certificate.
-pub(super) struct Refusal {
+pub(super) struct CertificateRefusal {
     /// Earliest time of the next dial.
     pub(super) redial_at: Instant,
     pub(super) error: DialError,
@@ -95,20 +95,21 @@ pub(super) struct Refusal {
 
 impl FailedDial {
     /// Returns the refusal, if the node had refused this generation of the certificate by `not_after`.
-    pub(super) fn refusal(self, generation: u64, not_after: Instant) -> Option<Refusal> {
+    pub(super) fn refusal(self, generation: u64, not_after: Instant) -> Option<CertificateRefusal> {
         let is_refused = self.error.is_refused && self.generation == generation && self.ended_at <= not_after;
-        is_refused.then_some(Refusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
+        is_refused
+            .then_some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
     }
 }
 
 impl NodeConnection {
     /// Returns the last dial if it has failed.
-    pub(super) fn failure(&self) -> Option<FailedDial> {
+    pub(super) fn failed_dial(&self) -> Option<FailedDial> {
         let LastDial { ended_at, generation, error } = self.last_dial.as_ref()?;
         let error = match error {
             Some(error) => error.clone(),
             // The dial has succeeded, but the node may have refused the connection since.
-            None => self.request_stream.as_ref()?.refusal()?,
+            None => self.main_stream.as_ref()?.refusal()?,
         };
         Some(FailedDial { ended_at: *ended_at, generation: *generation, error })
     }
@@ -116,13 +117,13 @@ impl NodeConnection {
     /// Returns a stream of the connection of `main_stream` for this traffic.
     pub(super) async fn stream_for(
         &mut self,
-        traffic: Traffic,
+        stream_kind: StreamKind,
         main_stream: RequestStream,
     ) -> Result<RequestStream, Failure> {
-        match traffic {
-            Traffic::Requests => Ok(main_stream),
-            Traffic::LongPolls => self.long_poll_stream(&main_stream).await,
-            Traffic::Exchanges(direction) => {
+        match stream_kind {
+            StreamKind::Requests => Ok(main_stream),
+            StreamKind::LongPolls => self.long_poll_stream(&main_stream).await,
+            StreamKind::Exchanges(direction) => {
                 if let Some(stream) = self.exchange_streams.get(&direction)
                     && stream.is_open()
                 {
@@ -175,7 +176,7 @@ impl Dialer {
     ) -> Result<RequestStream, DialError> {
         let generation = self.endpoint.generation.get();
         // A refusal stands until the node has answered a request.
-        let was_refused = slot.failure().is_some_and(|failure| failure.error.is_refused);
+        let was_refused = slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
         let (node, stream) = match self.connect(confirmation).await {
             Ok(node_and_stream) => node_and_stream,
@@ -192,7 +193,7 @@ impl Dialer {
     /// Makes new requests use a connection. The previous one closes when its requests have been answered.
     fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
         let connection = stream.connection().clone();
-        let generation = stream.generation();
+        let generation = stream.certificate_generation();
         let weak_slot = Arc::downgrade(OwnedMutexGuard::mutex(slot));
         stream.spawn(async move {
             rotation::wait_until_outdated(&self.endpoint, generation, &connection).await;
@@ -200,14 +201,14 @@ impl Dialer {
         });
         **slot = NodeConnection {
             node: Some(node),
-            request_stream: Some(stream),
+            main_stream: Some(stream),
             last_dial: Some(LastDial { ended_at: Instant::now(), generation, error: None }),
             ..NodeConnection::default()
         };
     }
 
     /// Opens the successor of a connection, which stays in use until then.
-    async fn replace_connection(self, slot: Weak<Slot>) {
+    async fn replace_connection(self, slot: Weak<ConnectionSlot>) {
         let (node, stream) = loop {
             match self.connect(Confirmation::FirstReply).await {
                 Ok(node_and_stream) => break node_and_stream,

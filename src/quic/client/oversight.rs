@@ -112,9 +112,9 @@ impl Client {
 
     /// Waits until an ended session has left the table. Sessions that were ended together leave in the order of their IDs.
     async fn wait_for_release(&self, session: LogIndex) -> Result<(), ClientError> {
-        let until = self.now() + self.request_timeout();
+        let deadline = self.now() + self.request_timeout();
         while !self.read_session_table(SessionSelector::Id(session)).await?.is_empty() {
-            if self.now() >= until {
+            if self.now() >= deadline {
                 return Err(ClientError::Unknown(format!(
                     "session {session} is ended, but still has its keys"
                 )));

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::lease::Lease;
 use super::lifecycle::Stage;
-use super::session::{Leave, RETRY_DELAY, Releasable};
+use super::session::{LeaveMode, RETRY_DELAY, Releasable};
 use super::watch::Watch;
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
@@ -133,12 +133,12 @@ impl LockGuard {
         let if_still_held =
             |operation| Transaction::new().when(key.clone(), Test::CreatedAt(self.token)).then(operation);
         let update = if_still_held(Operation::hold(key.clone(), value));
-        let transacted = session.execute(&update).await.map_err(expired_as_lease_lost)?;
+        let transacted = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
         match &transacted.outcomes[..] {
             [Outcome::Put(Some(previous_entry))] if is_queue_entry(previous_entry) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. Do not revive it.
             [Outcome::Put(_)] => {
-                let _ = session.execute(&if_still_held(Operation::delete(key.clone()))).await;
+                let _ = session.transact_prefixed(&if_still_held(Operation::delete(key.clone()))).await;
             }
             _ => {}
         }
@@ -153,7 +153,7 @@ impl LockGuard {
     /// same time. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact), and the
     /// client retries the release in the background until the lease ends.
     pub async fn release(self) -> Result<(), ClientError> {
-        self.remove_entry(Leave::AtOnce).await
+        self.remove_entry(LeaveMode::AtOnce).await
     }
 
     /// Leaves a [barrier](Lease::barrier), and waits until all participants of this round have left it.
@@ -175,12 +175,12 @@ impl LockGuard {
         };
         tokio::select! {
             biased;
-            result = self.remove_entry(Leave::WithOthers) => result,
+            result = self.remove_entry(LeaveMode::WithOthers) => result,
             () = lease_expiry => Err(ClientError::LeaseLost),
         }
     }
 
-    async fn remove_entry(mut self, mode: Leave) -> Result<(), ClientError> {
+    async fn remove_entry(mut self, mode: LeaveMode) -> Result<(), ClientError> {
         let existed = self.key_guard.lease.session().leave(self.key_guard.place.clone(), mode).await?;
         self.key_guard.is_released = true;
         if existed { Ok(()) } else { Err(ClientError::LeaseLost) }
@@ -258,7 +258,7 @@ impl Lease {
     /// timeout of the lease expires. Returns [`Rejection::Denied`] if the client loses its access while it waits. Otherwise fails like
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Lock, name, Rule::First, None).await
+        self.enter_queue(Queue::Lock, name, Rule::First, None).await
     }
 
     /// Waits for a shared lock, and returns its guard.
@@ -271,7 +271,7 @@ impl Lease {
     /// Fails like [`Lease::lock`].
     #[doc(alias("rwlock", "read_lock"))]
     pub async fn lock_shared(&self, name: &str) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Lock, name, Rule::Shared, None).await
+        self.enter_queue(Queue::Lock, name, Rule::Shared, None).await
     }
 
     /// Campaigns in an election, and waits until this client is the leader.
@@ -284,7 +284,7 @@ impl Lease {
     /// Fails like [`Lease::lock`].
     #[doc(alias = "campaign")]
     pub async fn elect(&self, name: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Election, name, Rule::First, Some(value.into())).await
+        self.enter_queue(Queue::Election, name, Rule::First, Some(value.into())).await
     }
 
     /// Waits for a permit of a semaphore that has `permits` permits.
@@ -296,7 +296,7 @@ impl Lease {
     /// Fails like [`Lease::lock`].
     #[doc(alias = "semaphore")]
     pub async fn acquire(&self, name: &str, permits: usize) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Semaphore, name, Rule::Permits(permits), None).await
+        self.enter_queue(Queue::Semaphore, name, Rule::Permits(permits), None).await
     }
 
     /// Waits until `count` participants are at a barrier at the same time.
@@ -308,7 +308,7 @@ impl Lease {
     ///
     /// Fails like [`Lease::lock`].
     pub async fn barrier(&self, name: &str, count: usize) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Barrier, name, Rule::Participants(count), None).await
+        self.enter_queue(Queue::Barrier, name, Rule::Participants(count), None).await
     }
 
     /// Registers an instance of a service, until the guard is dropped or the lease ends.
@@ -319,11 +319,11 @@ impl Lease {
     ///
     /// Fails like [`Lease::lock`].
     pub async fn register(&self, service: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
-        self.enter(Queue::Service, service, Rule::Always, Some(value.into())).await
+        self.enter_queue(Queue::Service, service, Rule::Always, Some(value.into())).await
     }
 
     /// Adds a key to a queue, and waits until `rule` lets it proceed.
-    async fn enter(
+    async fn enter_queue(
         &self,
         queue: Queue,
         name: &str,
@@ -338,7 +338,7 @@ impl Lease {
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
         let wait_for_turn = async {
-            let result = session.execute(&key_guard.place.entry(value)).await;
+            let result = session.transact_prefixed(&key_guard.place.entry(value)).await;
             // A denied command has written no key.
             key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
             let token = result?.at;
@@ -371,7 +371,7 @@ impl Lease {
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = system::description(self.session().id());
-        self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await?;
+        self.session().transact_prefixed(&Transaction::new().then(Operation::hold(key, text))).await?;
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ struct SharedConnection {
     connection: Connection,
     writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake.
-    generation: u64,
+    certificate_generation: u64,
     /// Ends the tasks that would keep an unused connection open.
     is_unused: SetOnDrop<bool>,
 }
@@ -72,9 +72,9 @@ struct PendingRequests {
     is_closed: bool,
     /// Whether the node has ended the stream with a goodbye, which promises that it has read no unanswered request.
     has_received_goodbye: bool,
-    last_id: u64,
+    last_request_id: u64,
     /// Encoded requests that wait for the writer.
-    frames: Vec<u8>,
+    unwritten_frames: Vec<u8>,
     reply_senders: SortedMap<u64, oneshot::Sender<Reply>>,
 }
 
@@ -83,12 +83,16 @@ impl RequestStream {
     pub(super) async fn open(
         connection: Connection,
         mut trusted_peer: TrustedPeer,
-        generation: u64,
+        certificate_generation: u64,
     ) -> Result<RequestStream, DialError> {
         let writer_queue = WriterQueue::default();
         let is_unused = Signal::new(false).set_on_drop(true);
-        let shared_connection =
-            SharedConnection { connection: connection.clone(), writer_queue, generation, is_unused };
+        let shared_connection = SharedConnection {
+            connection: connection.clone(),
+            writer_queue,
+            certificate_generation,
+            is_unused,
+        };
         let stream = RequestStream::open_on(Arc::new(shared_connection), DEFAULT_PRIORITY).await?;
         stream.spawn(async move { trusted_peer.wait_until_untrusted().await.close(&connection) });
         Ok(stream)
@@ -112,8 +116,8 @@ impl RequestStream {
         &self.0.shared_connection.connection
     }
 
-    pub(super) fn generation(&self) -> u64 {
-        self.0.shared_connection.generation
+    pub(super) fn certificate_generation(&self) -> u64 {
+        self.0.shared_connection.certificate_generation
     }
 
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
@@ -160,7 +164,7 @@ impl RequestStream {
     /// Sends a request, and waits for its reply.
     pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
         let shared = &*self.0.shared;
-        if shared.must_wait() {
+        if shared.must_wait_for_space() {
             Box::pin(shared.wait_for_space()).await;
         }
         let (reply_sender, reply_receiver) = oneshot::channel();
@@ -187,14 +191,14 @@ impl RequestStream {
         if pending.is_closed {
             return Err(self.unsent_failure());
         }
-        pending.last_id += 1;
-        let id = pending.last_id;
-        let was_buffer_empty = pending.frames.is_empty();
+        pending.last_request_id += 1;
+        let id = pending.last_request_id;
+        let was_buffer_empty = pending.unwritten_frames.is_empty();
         // A node closes the connection on a longer request, and all other requests on it would be lost.
         if let Err(error) =
-            (Frame::Request { id, request }).encode_into(&mut pending.frames, REQUEST_BYTES_MAX)
+            (Frame::Request { id, request }).encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX)
         {
-            pending.frames.shrink_to_fit();
+            pending.unwritten_frames.shrink_to_fit();
             let WireError::TooLong { length } = error else {
                 return Err(Failure::NotSent(error.to_string()));
             };
@@ -248,11 +252,11 @@ impl Drop for PendingRequestGuard<'_> {
 impl Shared {
     fn is_full(&self) -> bool {
         let pending = lock(&self.pending);
-        pending.frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
+        pending.unwritten_frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
     }
 
     /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
-    fn must_wait(&self) -> bool {
+    fn must_wait_for_space(&self) -> bool {
         self.is_full() || self.has_waiters()
     }
 
@@ -281,7 +285,7 @@ impl Shared {
             self.frames_queued.notified().await;
             {
                 let mut pending = lock(&self.pending);
-                core::mem::swap(&mut batch, &mut pending.frames);
+                core::mem::swap(&mut batch, &mut pending.unwritten_frames);
                 is_closed = pending.is_closed;
             }
             self.space_freed.notify_one();
@@ -329,17 +333,17 @@ mod tests {
     fn new_caller_does_not_overtake_those_that_wait_for_room() {
         let shared = Shared::default();
         let mut context = Context::from_waker(Waker::noop());
-        lock(&shared.pending).frames.resize(QUEUED_BYTES_MAX, 0);
+        lock(&shared.pending).unwritten_frames.resize(QUEUED_BYTES_MAX, 0);
         let mut callers = [(); 3].map(|()| Box::pin(shared.wait_for_space()));
         assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
-        lock(&shared.pending).frames.clear();
+        lock(&shared.pending).unwritten_frames.clear();
         shared.space_freed.notify_one();
         let [canceled, others @ ..] = callers;
         drop(canceled);
         for mut caller in others {
-            assert!(shared.must_wait());
+            assert!(shared.must_wait_for_space());
             assert!(caller.as_mut().poll(&mut context).is_ready());
         }
-        assert!(!shared.must_wait());
+        assert!(!shared.must_wait_for_space());
     }
 }

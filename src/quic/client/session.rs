@@ -35,7 +35,7 @@ pub(super) enum Releasable {
 
 /// When a participant that leaves a queue continues.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) enum Leave {
+pub(super) enum LeaveMode {
     /// As soon as its entry is removed.
     AtOnce,
     /// When the other participants of its barrier have left, too.
@@ -78,7 +78,7 @@ pub struct ClientSession {
     client: Client,
     id: LogIndex,
     /// The sequence numbers of the commands, and the time for which the session is valid.
-    numbers: Arc<Mutex<Numbers>>,
+    sequence_numbers: Arc<Mutex<Numbers>>,
     /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
     numbering_lock: Arc<AsyncMutex<()>>,
     /// Notified when a command has completed.
@@ -112,7 +112,7 @@ impl ClientSession {
     }
 
     /// Returns a clone whose commands a draining client still sends.
-    pub(super) fn releasing(&self) -> ClientSession {
+    pub(super) fn clone_for_release(&self) -> ClientSession {
         ClientSession { is_releasing: true, ..self.clone() }
     }
 
@@ -148,7 +148,7 @@ impl ClientSession {
         match releasable {
             Releasable::Session => self.end().await,
             Releasable::Place(place) => {
-                self.leave(Place::clone(place), Leave::AtOnce).await?;
+                self.leave(Place::clone(place), LeaveMode::AtOnce).await?;
                 Ok(())
             }
         }
@@ -172,12 +172,12 @@ impl ClientSession {
     pub async fn end(&self) -> Result<(), ClientError> {
         let _release = self.client.begin_release();
         self.client.fail_if_reached(Stage::Stopping).await?;
-        if lock(&self.numbers).is_finished() {
+        if lock(&self.sequence_numbers).is_finished() {
             return Ok(());
         }
         let deadline = self.client.now() + self.client.request_timeout();
         self.send(Ticket::END, &NO_COMMAND, deadline).await?;
-        lock(&self.numbers).mark_finished();
+        lock(&self.sequence_numbers).mark_finished();
         self.number_freed.notify_waiters();
         Ok(())
     }
@@ -256,11 +256,11 @@ impl ClientSession {
         deadline: Instant,
     ) -> Result<Option<Reply>, ClientError> {
         let make_request = || {
-            let ticket = lock(&self.numbers).ticket(number);
+            let ticket = lock(&self.sequence_numbers).ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
         let (reply, call) = self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
-        lock(&self.numbers).answered(self.client.now(), number, reply, &call)
+        lock(&self.sequence_numbers).answered(self.client.now(), number, reply, &call)
     }
 
     /// Assigns the next number as soon as one is available.
@@ -268,7 +268,7 @@ impl ClientSession {
         let _guard = self.numbering_lock.lock().await;
         loop {
             let number_freed = self.number_freed.notified();
-            let number = lock(&self.numbers).begin(is_retry)?;
+            let number = lock(&self.sequence_numbers).begin(is_retry)?;
             if let Some(number) = number {
                 return Ok(InFlightGuard { session: self, number });
             }
@@ -277,20 +277,20 @@ impl ClientSession {
     }
 
     /// Removes a queue entry, as soon as no earlier command can recreate it. Returns whether the entry still existed.
-    pub(super) async fn leave(&self, mut place: Place, mode: Leave) -> Result<bool, ClientError> {
-        let waits_for_others = mode == Leave::WithOthers;
+    pub(super) async fn leave(&self, mut place: Place, mode: LeaveMode) -> Result<bool, ClientError> {
+        let waits_for_others = mode == LeaveMode::WithOthers;
         self.client.fail_if_reached(Stage::Stopping).await?;
-        let session = self.releasing();
-        place.leave(&lock(&self.numbers));
+        let session = self.clone_for_release();
+        place.leave(&lock(&self.sequence_numbers));
         let removal = loop {
             let number_freed = self.number_freed.notified();
-            let removal = place.removal(&lock(&self.numbers));
+            let removal = place.removal(&lock(&self.sequence_numbers));
             match removal {
                 Some(removal) => break removal,
                 None => number_freed.await,
             }
         };
-        let transacted = match session.execute(&removal).await {
+        let transacted = match session.transact_prefixed(&removal).await {
             Err(ClientError::SessionExpired) => return Ok(false),
             result => result?,
         };
@@ -317,7 +317,7 @@ impl ClientSession {
         let mut wait_deadline = None;
         loop {
             let result = if let Some(transaction) = place.change() {
-                self.execute(&transaction).await.map(|transacted| place.changed(&transacted))
+                self.transact_prefixed(&transaction).await.map(|transacted| place.changed(&transacted))
             } else if let Some(query) = place.query() {
                 let on_answer = |answer: &Answered| {
                     let has_changes = place.answered(answer.applied, &answer.answer)?;
@@ -350,12 +350,12 @@ impl ClientSession {
 
     /// Stops relying on the session, which the client can no longer renew.
     pub(super) fn abandon(&self) {
-        lock(&self.numbers).abandon();
+        lock(&self.sequence_numbers).abandon();
     }
 
     /// Returns until when the session certainly lasts, and when it has to be renewed.
     pub(super) fn lease_time(&self) -> LeaseTime {
-        lock(&self.numbers).time()
+        lock(&self.sequence_numbers).time()
     }
 }
 
@@ -367,7 +367,7 @@ struct InFlightGuard<'a> {
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.session.numbers).end(self.number);
+        lock(&self.session.sequence_numbers).end(self.number);
         self.session.number_freed.notify_waiters();
     }
 }
@@ -394,7 +394,7 @@ impl Client {
                     end_on_drop: None,
                     client: self.clone(),
                     id,
-                    numbers: Arc::new(Mutex::new(numbers)),
+                    sequence_numbers: Arc::new(Mutex::new(numbers)),
                     numbering_lock: Arc::default(),
                     number_freed: Arc::default(),
                     is_releasing: false,

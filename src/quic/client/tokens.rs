@@ -134,11 +134,11 @@ impl Client {
         let EnrollmentResponse::Uncertified(mut uncertified_joins) = response else {
             return Err(unexpected(&response));
         };
-        let first_node = uncertified_joins.first().map(|(node, _)| *node);
+        let first_waiting_node = uncertified_joins.first().map(|(node, _)| *node);
         let credentials = self.credentials();
         uncertified_joins.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
         if uncertified_joins.is_empty()
-            && let Some(node) = first_node
+            && let Some(node) = first_waiting_node
         {
             return Err(TokenError::OtherAuthority(node));
         }

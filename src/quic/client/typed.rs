@@ -81,7 +81,7 @@ const FIRST_VERSION: u16 = 1;
 pub struct TypedClient<'a, T> {
     client: &'a Client,
     session: Option<&'a ClientSession>,
-    state: PhantomData<fn() -> T>,
+    state_type: PhantomData<fn() -> T>,
 }
 
 /// # Your own state machine
@@ -92,13 +92,13 @@ impl Client {
     /// Returns a client that sends typed commands and queries to the [`Replicated`] state `T`.
     #[must_use]
     pub fn typed<T: Replicated>(&self) -> TypedClient<'_, T> {
-        TypedClient { client: self, session: None, state: PhantomData }
+        TypedClient { client: self, session: None, state_type: PhantomData }
     }
 
     /// Returns a client that sends typed commands and queries to a state on disk with the [`DatabaseApi`] `A`.
     #[must_use]
     pub fn database<A: DatabaseApi>(&self) -> TypedClient<'_, OnDatabase<A>> {
-        TypedClient { client: self, session: None, state: PhantomData }
+        TypedClient { client: self, session: None, state_type: PhantomData }
     }
 
     /// Proposes an encoded command, and waits until it is committed and applied.
@@ -151,7 +151,7 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if that takes longer than the client's timeout, or if the client is not that
     /// of a [`RaftNode`](crate::RaftNode).
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ClientError> {
-        self.request_local(|| NodeRequest::AwaitApplied(index).into()).await?;
+        self.read_from_local_node(|| NodeRequest::AwaitApplied(index).into()).await?;
         Ok(())
     }
 
@@ -166,11 +166,11 @@ impl Client {
     pub async fn query_local(&self, after: LogIndex, query: Bytes) -> Result<Answered, ClientError> {
         check_length(&query)?;
         self.wait_applied(after).await?;
-        self.request_local(|| Request::QueryStale { query: query.clone() }).await
+        self.read_from_local_node(|| Request::QueryStale { query: query.clone() }).await
     }
 
     /// Repeats a read at the node in this process until that answers it.
-    async fn request_local(
+    async fn read_from_local_node(
         &self,
         make_request: impl Fn() -> Request + Sync,
     ) -> Result<Answered, ClientError> {
@@ -222,13 +222,13 @@ impl ClientSession {
     /// Returns a client for the [`Replicated`] state `T` that applies each command exactly once.
     #[must_use]
     pub fn typed<T: Replicated>(&self) -> TypedClient<'_, T> {
-        TypedClient { client: self.client(), session: Some(self), state: PhantomData }
+        TypedClient { client: self.client(), session: Some(self), state_type: PhantomData }
     }
 
     /// Returns a client for a state on disk with the [`DatabaseApi`] `A` that applies each command exactly once.
     #[must_use]
     pub fn database<A: DatabaseApi>(&self) -> TypedClient<'_, OnDatabase<A>> {
-        TypedClient { client: self.client(), session: Some(self), state: PhantomData }
+        TypedClient { client: self.client(), session: Some(self), state_type: PhantomData }
     }
 }
 
@@ -369,19 +369,19 @@ impl<T: Messages> TypedClient<'_, T> {
         };
         let mut answer = send(encode(Some(mode))?).await?.answer;
         // A node of an earlier release knows no mode, and returns an empty answer to a query that it cannot decode.
-        let is_without_mode = answer.is_empty();
-        if is_without_mode {
+        let is_resent_without_mode = answer.is_empty();
+        if is_resent_without_mode {
             answer = send(encode(None)?).await?.answer;
         }
         match codec::decode(&answer) {
             Ok(QueryResult::Reply(reply)) => Ok(Some(reply)),
-            Ok(QueryResult::Plain(reply)) if is_without_mode => Ok(Some(reply)),
+            Ok(QueryResult::Plain(reply)) if is_resent_without_mode => Ok(Some(reply)),
             Ok(QueryResult::Waits) => Ok(None),
             Ok(QueryResult::Unencodable(reason)) => {
                 Err(encoding_error("the reply cannot be encoded", &reason))
             }
             _ if answer.is_empty() => Err(Self::undecodable_error("query", query)),
-            _ if !is_without_mode && Answer::decode(&answer) == Ok(Answer::Value(None)) => {
+            _ if !is_resent_without_mode && Answer::decode(&answer) == Ok(Answer::Value(None)) => {
                 Err(ClientError::Answer(
                     "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
                 ))

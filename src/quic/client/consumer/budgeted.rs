@@ -33,7 +33,7 @@ impl Consumer {
         share: &MemoryShare,
         wait: Duration,
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
-        self.share = share.clone();
+        self.memory_share = share.clone();
         self.check_open().await?;
         self.pending_skip = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
@@ -73,15 +73,15 @@ impl Consumer {
             return Ok(false);
         };
         // At a lower feature level, the answer would have records.
-        if !self.target.partitions.has_exchanges() {
+        if !self.target.manager.supports_exchanges() {
             return Ok(true);
         }
         let offset = self.reader.offset();
         // If there is a record at the offset, the answer has a batch without records.
         let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
-        let mut request = fetcher::begin(&self.target, ExpectedLog::default(), question);
-        fetcher::wait(&self.target, &mut request).await?;
+        let mut request = fetcher::begin_read(&self.target, ExpectedLog::default(), question);
+        fetcher::wait_for_read(&self.target, &mut request).await?;
         match request.into_outcome().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
             Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
@@ -100,15 +100,15 @@ impl Consumer {
         reservation: &mut Reservation,
         wait: Duration,
     ) -> Result<Vec<Consumed>, ConsumeFailure> {
-        let partitions = Arc::clone(&self.target.partitions);
+        let manager = Arc::clone(&self.target.manager);
         let route = self.target.route().ok();
-        let mut read = pin!(self.read_records(self.share.read_bytes(), wait));
+        let mut read = pin!(self.read_records(self.memory_share.read_bytes_max(), wait));
         while reservation.bytes() > 0 {
             if let Ok(result) = timeout(STALL_TIMEOUT, &mut read).await {
                 return result;
             }
             let last_progress_at =
-                route.as_ref().and_then(|route| partitions.exchanges().last_progress_at(&route.address));
+                route.as_ref().and_then(|route| manager.exchanges().last_progress_at(&route.address));
             let is_stalled =
                 last_progress_at.is_none_or(|progress_at| progress_at.elapsed() >= STALL_TIMEOUT);
             if is_stalled {

@@ -35,7 +35,7 @@ const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 #[derive(Default)]
 pub(super) struct Fetcher {
     /// The request at the consumer's position.
-    current: Option<LeaderRequest>,
+    current_request: Option<LeaderRequest>,
     /// Consecutive ranges after that request.
     prefetches: VecDeque<Prefetch>,
 }
@@ -50,18 +50,25 @@ struct Prefetch {
 }
 
 /// Sends a read, which may wait for records beyond the client's timeout.
-pub(super) fn begin(target: &TargetPartition, expected: ExpectedLog, question: Question) -> LeaderRequest {
-    let until = target.partitions.client().now() + read_timeout(target, &question);
-    LeaderRequest::begin(target, expected, question, until)
+pub(super) fn begin_read(
+    target: &TargetPartition,
+    expected_log: ExpectedLog,
+    question: Question,
+) -> LeaderRequest {
+    let deadline = target.manager.client().now() + read_timeout(target, &question);
+    LeaderRequest::begin(target, expected_log, question, deadline)
 }
 
 /// Waits until a read has ended.
-pub(super) async fn wait(target: &TargetPartition, request: &mut LeaderRequest) -> Result<(), Unanswered> {
+pub(super) async fn wait_for_read(
+    target: &TargetPartition,
+    request: &mut LeaderRequest,
+) -> Result<(), Unanswered> {
     request.wait(target, read_timeout(target, request.question())).await
 }
 
 fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
-    target.partitions.client().request_timeout()
+    target.manager.client().request_timeout()
         + question.consume().map(|consume| consume.wait).unwrap_or_default()
 }
 
@@ -91,58 +98,60 @@ impl Fetcher {
         question: Question,
         validated_offset: Option<Offset>,
     ) -> Result<RequestOutcome, Unanswered> {
-        if let Some(from) = validated_offset
-            && let Some(outcome) = self.take_prefetched(target, from).await?
+        if let Some(next_offset) = validated_offset
+            && let Some(outcome) = self.take_prefetched(target, next_offset).await?
         {
             return Ok(outcome);
         }
         self.prefetches.clear();
-        if let Some(earlier_request) = &mut self.current
+        if let Some(earlier_request) = &mut self.current_request
             && can_stand_in_for(earlier_request.question(), &question)
         {
-            wait(target, earlier_request).await?;
+            wait_for_read(target, earlier_request).await?;
             // Records stay valid, but an error or an empty answer may be out of date.
             if let Some(earlier_request) =
-                self.current.take_if(|earlier_request| has_batches(earlier_request))
+                self.current_request.take_if(|earlier_request| has_batches(earlier_request))
             {
                 return Ok(earlier_request.into_outcome());
             }
         }
-        let request = self.current.insert(begin(target, ExpectedLog::partition(partition_id), question));
-        wait(target, request).await?;
-        Ok(self.current.take().expect("it was just inserted").into_outcome())
+        let request =
+            self.current_request.insert(begin_read(target, ExpectedLog::partition(partition_id), question));
+        wait_for_read(target, request).await?;
+        Ok(self.current_request.take().expect("it was just inserted").into_outcome())
     }
 
-    /// Returns the answer that continues at `from`, unless nothing was read ahead or that has failed.
+    /// Returns the answer that continues at `next_offset`, unless nothing was read ahead or that has failed.
     async fn take_prefetched(
         &mut self,
         target: &TargetPartition,
-        from: Offset,
+        next_offset: Offset,
     ) -> Result<Option<RequestOutcome>, Unanswered> {
         while let Some(prefetch) = self.prefetches.front_mut() {
-            wait(target, &mut prefetch.request).await?;
+            wait_for_read(target, &mut prefetch.request).await?;
             let Some(batches) = batches_of(&prefetch.request) else { break };
-            let has_new_records = batches.last().is_some_and(|last_batch| last_batch.end() > from);
+            let has_new_records = batches.last().is_some_and(|last_batch| last_batch.end() > next_offset);
             if !has_new_records {
                 self.prefetches.pop_front();
                 continue;
             }
             let first_offset = batches[0].first;
-            if first_offset <= from {
+            if first_offset <= next_offset {
                 return Ok(self.prefetches.pop_front().map(|prefetch| prefetch.request.into_outcome()));
             }
-            let gap_question = range_question(from, first_offset, prefetch.reservation.bytes());
+            let gap_question = range_question(next_offset, first_offset, prefetch.reservation.bytes());
             if self
-                .current
+                .current_request
                 .as_ref()
                 .is_some_and(|earlier_request| *earlier_request.question() != gap_question)
             {
-                self.current = None;
+                self.current_request = None;
             }
-            let request =
-                self.current.get_or_insert_with(|| begin(target, ExpectedLog::default(), gap_question));
-            wait(target, request).await?;
-            let gap_request = self.current.take().expect("it was just inserted");
+            let request = self
+                .current_request
+                .get_or_insert_with(|| begin_read(target, ExpectedLog::default(), gap_question));
+            wait_for_read(target, request).await?;
+            let gap_request = self.current_request.take().expect("it was just inserted");
             return Ok(if has_batches(&gap_request) { Some(gap_request.into_outcome()) } else { None });
         }
         Ok(None)
@@ -161,7 +170,7 @@ impl Fetcher {
         if read_end >= high_watermark {
             return;
         }
-        let link = target.partitions.exchanges().link(Direction::Read, &route.address);
+        let link = target.manager.exchanges().link(Direction::Read, &route.address);
         let window_bytes = link.window_bytes();
         let total_bytes: usize = last_batches.iter().map(|batch| batch.records.len()).sum();
         let total_records: u64 = last_batches.iter().map(|batch| u64::from(batch.count)).sum();
@@ -172,32 +181,35 @@ impl Fetcher {
         let batches_per_range = (chunk_bytes / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let range_bytes = batches_per_range * mean_batch_bytes;
         let records_per_range = to_u64(batches_per_range) * mean_batch_records;
-        let mut from = self.prefetches.back().map_or(read_end, |prefetch| prefetch.end.max(read_end));
+        let mut range_start = self.prefetches.back().map_or(read_end, |prefetch| prefetch.end.max(read_end));
         let mut prefetched_bytes: usize =
             self.prefetches.iter().map(|prefetch| prefetch.reservation.bytes()).sum();
-        while from < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
+        while range_start < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
             let is_window_filled =
                 prefetched_bytes >= window_bytes && self.prefetches.len() >= PREFETCHES_MIN;
             if is_window_filled || !link.can_read_ahead() {
                 break;
             }
             let Some(reservation) = share.try_reserve_prefetch(range_bytes) else { break };
-            let until = from.plus(records_per_range).min(high_watermark);
-            let request = begin(
+            let range_end = range_start.plus(records_per_range).min(high_watermark);
+            let request = begin_read(
                 target,
                 ExpectedLog::partition(Some(route.partition)),
-                range_question(from, until, range_bytes),
+                range_question(range_start, range_end, range_bytes),
             );
-            self.prefetches.push_back(Prefetch { request, end: until, reservation });
-            from = until;
+            self.prefetches.push_back(Prefetch { request, end: range_end, reservation });
+            range_start = range_end;
             prefetched_bytes += range_bytes;
         }
     }
 }
 
 /// Returns the request for a range that has about this many bytes.
-fn range_question(from: Offset, until: Offset, estimated_bytes: usize) -> Question {
+fn range_question(range_start: Offset, range_end: Offset, estimated_bytes: usize) -> Question {
     // The margin keeps the answer from being cut short if the records are larger.
     let bytes = saturating_u32(2 * estimated_bytes);
-    Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)
+    Question::Range(
+        Consume { from: range_start, bytes, wait: Duration::ZERO, from_anybody: false },
+        range_end,
+    )
 }

@@ -76,13 +76,13 @@ impl Consumer {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
         let earliest_timestamp = WallSeconds(time.0.saturating_sub(1));
         // From the feature level of fencing on, the leader can narrow the range.
-        let can_search = self.target.partitions.has_fencing();
-        let range = if can_search {
+        let can_search = self.target.manager.supports_batch_fencing();
+        let log_range = if can_search {
             offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
         } else {
             self.offsets().await?
         };
-        self.bisect(range, |batch| earliest_timestamp <= batch.time).await
+        self.bisect(log_range, |batch| earliest_timestamp <= batch.time).await
     }
 
     /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
@@ -103,11 +103,11 @@ impl Consumer {
 
     async fn bisect(
         &mut self,
-        range: Offsets,
+        log_range: Offsets,
         mut is_late_enough: impl FnMut(&Batch) -> bool,
     ) -> Result<Offset, ConsumeFailure> {
-        let mut low = range.start;
-        let mut high = range.high_watermark;
+        let mut low = log_range.start;
+        let mut high = log_range.high_watermark;
         while low < high {
             let middle = Offset::new(low.value().midpoint(high.value()));
             let consume =
@@ -152,15 +152,15 @@ impl Consumer {
     /// [`Consumer::next`]; after [`ConsumeFailure::TooLate`], the records may have been deleted.
     #[doc(alias("truncate", "trim"))]
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
-        let client = self.target.partitions.client().clone();
-        let _write = client.begin_write().await.map_err(PartitionError::from)?;
+        let client = self.target.manager.client().clone();
+        let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let deadline = client.now() + client.request_timeout();
         let mut epoch = match self.reader.checked_in() {
             Some(epoch) => Some(epoch),
             None => self.validate_position().await?,
         };
         // From here on, an attempt may have deleted the records.
-        let closed_as_timeout = |failure| {
+        let map_closed_to_timeout = |failure| {
             if failure == PartitionError::from(ClientError::Closed).into() {
                 ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
             } else {
@@ -173,10 +173,10 @@ impl Consumer {
                     if client.now() >= deadline {
                         return Err(ConsumeFailure::TooLate(fenced_error.to_string()));
                     }
-                    epoch = self.validate_position().await.map_err(closed_as_timeout)?;
+                    epoch = self.validate_position().await.map_err(map_closed_to_timeout)?;
                 }
                 result => {
-                    let answer = result.map_err(closed_as_timeout)?;
+                    let answer = result.map_err(map_closed_to_timeout)?;
                     return Ok(offsets_of(answer)?.start);
                 }
             }
@@ -194,15 +194,16 @@ impl Consumer {
                 Err(failure) => Err(failure),
             };
         }
-        let mut probe = Consumer::resume(self.target.partitions.clone(), &self.target.topic, position);
-        while !probe.is_checked() {
-            match probe.step(ONE_BATCH_BYTES, SEARCH_WAIT, decode_whole_batch).await {
-                Ok(Some(_)) if !probe.is_checked() => return Err(not_available_error()),
+        let mut scratch_consumer =
+            Consumer::resume(self.target.manager.clone(), &self.target.topic, position);
+        while !scratch_consumer.is_checked() {
+            match scratch_consumer.read_step(ONE_BATCH_BYTES, SEARCH_WAIT, decode_whole_batch).await {
+                Ok(Some(_)) if !scratch_consumer.is_checked() => return Err(not_available_error()),
                 Ok(_) => {}
-                Err(failure) => match probe.pending_skip.take() {
+                Err(failure) => match scratch_consumer.pending_skip.take() {
                     // The log starts after the position, so the records before it are gone already.
                     Some(PendingSkip { cause: Discontinuity::Deleted { .. }, next_reader }) => {
-                        probe.reader = next_reader
+                        scratch_consumer.reader = next_reader
                     }
                     pending_skip => {
                         self.pending_skip = pending_skip;
@@ -211,7 +212,7 @@ impl Consumer {
                 },
             }
         }
-        Ok(probe.reader.checked_in())
+        Ok(scratch_consumer.reader.checked_in())
     }
 
     async fn request(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
@@ -233,10 +234,10 @@ impl Consumer {
             // The position may be newer than the client's metadata.
             self.refresh_metadata().await?;
         }
-        let mut request = fetcher::begin(&self.target, expected_log, question);
-        fetcher::wait(&self.target, &mut request).await?;
+        let mut request = fetcher::begin_read(&self.target, expected_log, question);
+        fetcher::wait_for_read(&self.target, &mut request).await?;
         let outcome = request.into_outcome();
-        if self.is_replaced(&outcome) {
+        if self.has_found_replacement(&outcome) {
             self.pending_skip = Some(PendingSkip::to_new_topic());
             return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
         }
@@ -249,7 +250,7 @@ impl Consumer {
     }
 
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
-    fn is_replaced(&self, outcome: &RequestOutcome) -> bool {
+    fn has_found_replacement(&self, outcome: &RequestOutcome) -> bool {
         if !is_answered(outcome) {
             return matches!(outcome.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         }
@@ -257,7 +258,7 @@ impl Consumer {
         match outcome.cluster {
             Some(cluster) => cluster != expected_cluster,
             // The position has a cluster ID, so it cannot come from a cluster below the feature level that introduces IDs.
-            None => !self.target.partitions.has_exchanges(),
+            None => !self.target.manager.supports_exchanges(),
         }
     }
 }

@@ -39,7 +39,7 @@ const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
 const ONE_BATCH_BYTES: u32 = 1;
 
 /// Decodes a batch from an offset on, and appends the items: either its records, or the whole batch.
-type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
+type DecodeBatch<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
 
 /// The reason why a consumer could not read records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -166,7 +166,7 @@ pub struct Consumer {
     target: TargetPartition,
     fetcher: Fetcher,
     /// The memory for the records that the consumer reads ahead.
-    share: MemoryShare,
+    memory_share: MemoryShare,
     /// Memory that the last read within a share has taken; 0 before the first.
     last_read_bytes: usize,
     /// The last high watermark that a leader has reported.
@@ -180,7 +180,7 @@ pub struct Consumer {
 }
 
 /// The result of [`Consumer::probe`].
-pub(super) enum Probe {
+pub(super) enum ProbeOutcome {
     /// The leader has told what it knows. If the position is still not validated, the next probe should wait.
     Answered,
     /// Another request has to follow at once.
@@ -211,9 +211,9 @@ impl Consumer {
         from: StartAt,
     ) -> Consumer {
         Consumer {
-            share: partitions.memory_share(1),
+            memory_share: partitions.memory_share(1),
             last_read_bytes: 0,
-            target: TargetPartition { partitions, topic: topic.into(), number: partition },
+            target: TargetPartition { manager: partitions, topic: topic.into(), number: partition },
             fetcher: Fetcher::default(),
             high_watermark: Offset::default(),
             partition_id: None,
@@ -323,10 +323,10 @@ impl Consumer {
     }
 
     /// Sends one request that establishes or validates the position.
-    pub(super) async fn probe(&mut self) -> Result<Probe, ConsumeFailure> {
-        match self.step(ONE_BATCH_BYTES, Duration::ZERO, decode_whole_batch).await? {
-            Some(_) => Ok(Probe::Answered),
-            None => Ok(Probe::NeedsFollowUp),
+    pub(super) async fn probe(&mut self) -> Result<ProbeOutcome, ConsumeFailure> {
+        match self.read_step(ONE_BATCH_BYTES, Duration::ZERO, decode_whole_batch).await? {
+            Some(_) => Ok(ProbeOutcome::Answered),
+            None => Ok(ProbeOutcome::NeedsFollowUp),
         }
     }
 
@@ -343,19 +343,19 @@ impl Consumer {
         &mut self,
         bytes_max: u32,
         wait: Duration,
-        decode: Decode<T>,
+        decode: DecodeBatch<T>,
     ) -> Result<Vec<T>, ConsumeFailure> {
         self.check_open().await?;
         self.pending_skip = None;
         loop {
-            if let Some(records) = self.step(bytes_max, wait, decode).await? {
+            if let Some(records) = self.read_step(bytes_max, wait, decode).await? {
                 return Ok(records);
             }
         }
     }
 
     async fn check_open(&self) -> Result<(), PartitionError> {
-        Ok(self.target.partitions.client().fail_if_reached(Stage::Stopping).await?)
+        Ok(self.target.manager.client().fail_if_reached(Stage::Stopping).await?)
     }
 
     /// Returns the reader's next request.
@@ -369,10 +369,10 @@ impl Consumer {
             return Question::Epoch(consume);
         }
         if let Ok(route) = self.target.route()
-            && self.target.partitions.has_exchanges()
+            && self.target.manager.supports_exchanges()
         {
             let window_bytes =
-                self.target.partitions.exchanges().link(Direction::Read, &route.address).window_bytes();
+                self.target.manager.exchanges().link(Direction::Read, &route.address).window_bytes();
             consume.bytes = consume.bytes.min(saturating_u32(window_bytes));
             // A backlog is read as a range, so that the leader can serve the consumers at the end of the log first.
             if self.is_checked() && consume.from < self.high_watermark {
@@ -383,11 +383,11 @@ impl Consumer {
     }
 
     /// Sends one request of the reader. Returns `None` if another one is to follow.
-    async fn step<T>(
+    async fn read_step<T>(
         &mut self,
         bytes_max: u32,
         wait: Duration,
-        decode: Decode<T>,
+        decode: DecodeBatch<T>,
     ) -> Result<Option<Vec<T>>, ConsumeFailure> {
         let question = self.next_question(bytes_max, wait);
         let consume = question.consume().copied();
@@ -439,7 +439,13 @@ impl Consumer {
                     && is_from_exchange
                     && bytes_max > ONE_BATCH_BYTES
                 {
-                    self.fetcher.read_ahead(&self.target, &self.share, &route, batches, self.high_watermark);
+                    self.fetcher.read_ahead(
+                        &self.target,
+                        &self.memory_share,
+                        &route,
+                        batches,
+                        self.high_watermark,
+                    );
                 }
                 Ok(Some(items))
             }
@@ -464,14 +470,14 @@ impl Consumer {
     fn decode_new_batches<T>(
         &self,
         answer: &mut Result<Answer, PartitionRequestError>,
-        decode: Decode<T>,
+        decode: DecodeBatch<T>,
     ) -> (Vec<T>, Option<ConsumeFailure>) {
         let mut items = Vec::new();
         let Ok(Answer::Consumed { batches, .. }) = answer else { return (items, None) };
-        let Some(from) = self.reader.offset() else { return (items, None) };
-        let first_new_index = batches.partition_point(|batch| batch.end() <= from);
+        let Some(next_offset) = self.reader.offset() else { return (items, None) };
+        let first_new_index = batches.partition_point(|batch| batch.end() <= next_offset);
         for index in first_new_index..batches.len() {
-            match decode(&self.target.partitions, &batches[index], from, &mut items) {
+            match decode(&self.target.manager, &batches[index], next_offset, &mut items) {
                 Ok(()) => {}
                 Err(failure) if items.is_empty() => return (items, Some(failure)),
                 Err(_) => {
@@ -521,12 +527,12 @@ impl Consumer {
         if !self.target.route().is_ok_and(has_same_leader) {
             return Ok(false);
         }
-        Ok(cluster.is_some() || !self.target.partitions.has_exchanges())
+        Ok(cluster.is_some() || !self.target.manager.supports_exchanges())
     }
 
     /// Updates the client's metadata with a linearizable read.
     async fn refresh_metadata(&self) -> Result<(), ConsumeFailure> {
-        let result = self.target.partitions.refresh().await;
+        let result = self.target.manager.refresh().await;
         self.check_open().await?;
         result.map_err(|error| match error.denial() {
             Some(_) => PartitionError::from(error).into(),
@@ -536,8 +542,8 @@ impl Consumer {
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.
     async fn fetch_from_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
-        let client = self.target.partitions.client();
-        let follower_addresses: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
+        let client = self.target.manager.client();
+        let follower_addresses: Vec<PeerName> = self.target.manager.with_metadata(|metadata| {
             let partition = metadata.partition(route.partition)?;
             let mut addresses = Vec::new();
             for &node in &partition.in_sync {
@@ -589,30 +595,30 @@ fn decode_whole_batch(
 }
 
 fn decode_records(
-    partitions: &PartitionManager,
+    manager: &PartitionManager,
     batch: &Batch,
-    from: Offset,
+    next_offset: Offset,
     items: &mut Vec<Consumed>,
 ) -> Result<(), ConsumeFailure> {
     let offset = batch.first;
     let records = match records::decode(&batch.records, batch.count) {
         Err(RecordsError::Opaque(format)) => {
-            let decoded = decode_opaque(partitions, batch, format);
+            let decoded = decode_opaque(manager, batch, format);
             decoded.map_err(|reason| ConsumeFailure::Undecodable { offset, format, reason })?
         }
         decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
     };
-    items.extend(Consumed::with_offsets(batch, records, from));
+    items.extend(Consumed::with_offsets(batch, records, next_offset));
     Ok(())
 }
 
 fn decode_opaque(
-    partitions: &PartitionManager,
+    manager: &PartitionManager,
     batch: &Batch,
     format: u8,
 ) -> Result<Vec<records::Record>, String> {
     let no_decoder = "no decoder is registered for it";
-    let decoder = partitions.decoder(format).ok_or(no_decoder)?;
+    let decoder = manager.decoder(format).ok_or(no_decoder)?;
     let Ok(Some(opaque)) = OpaqueBatch::decode(&batch.records) else { return Err(no_decoder.to_owned()) };
     let records =
         catch_panic(|| decoder(&opaque)).map_err(|message| format!("its decoder panicked: {message}"))??;

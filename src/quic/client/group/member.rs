@@ -24,7 +24,7 @@ use crate::quic::task::boxed;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let client = shared.positions.partitions.client();
+    let client = shared.positions.manager.client();
     loop {
         let result =
             client.unless_closed(run_session(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
@@ -73,9 +73,9 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let lease = shared.positions.unprefixed_client().lease(shared.options.settings.lifetime).await;
     let lease = lease.inspect_err(|error| shared.report_failure(error.clone().into()))?;
     shared.state().lags.clear();
-    let partitions = &shared.positions.partitions;
+    let manager = &shared.positions.manager;
     let topic = &shared.positions.topic;
-    let memory_share = partitions.memory_share(partitions.partitions(topic).unwrap_or(1));
+    let memory_share = manager.memory_share(manager.partitions(topic).unwrap_or(1));
     let mut session =
         Session { shared, lease, memory_share, tasks: JoinSet::new(), readers: SortedMap::new() };
     let result = session.drive().await;
@@ -115,7 +115,7 @@ impl Session<'_> {
         let shared = self.shared;
         let positions = &shared.positions;
         let client = shared.positions.unprefixed_client();
-        let partition_count_now = || positions.partitions.partitions(&positions.topic);
+        let partition_count_now = || positions.manager.partitions(&positions.topic);
         let mut partition_count = partition_count_now()?;
         let mut next_input = None;
         let mut is_leaving = false;
@@ -185,7 +185,7 @@ impl Session<'_> {
 
     fn execute_output(&mut self, output: GroupOutput) {
         let shared = self.shared;
-        let session = self.lease.session().releasing();
+        let session = self.lease.session().clone_for_release();
         match output {
             GroupOutput::Scan(scan) => {
                 self.tasks
@@ -193,7 +193,7 @@ impl Session<'_> {
             }
             GroupOutput::Transact(transaction) => {
                 self.tasks.spawn(boxed(async move {
-                    session.execute(&transaction).await.map(GroupInput::Transacted)
+                    session.transact_prefixed(&transaction).await.map(GroupInput::Transacted)
                 }));
             }
             GroupOutput::Watch(range, after) => {

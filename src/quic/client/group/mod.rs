@@ -78,9 +78,9 @@ pub struct GroupConsumer {
     shared: Arc<Shared>,
     task: AbortHandle,
     /// Whether the last call for records has returned some.
-    has_records: bool,
+    last_call_had_records: bool,
     /// The offset after those records, until the application has finished or committed all of them.
-    unfinished_end: Option<Offset>,
+    unfinished_end_offset: Option<Offset>,
 }
 
 /// What a call for records does when the member has reached the end of all of its partitions.
@@ -136,19 +136,19 @@ impl GroupConsumer {
         options: GroupOptions,
     ) -> Result<GroupConsumer, GroupFailure> {
         let positions = GroupPositions::new(partitions, group, topic);
-        positions.partitions.refresh().await?;
-        positions.partitions.partitions(&positions.topic)?;
+        positions.manager.refresh().await?;
+        positions.manager.partitions(&positions.topic)?;
         positions.unprefixed_client().require_store().await?;
         if options.settings.begins_at_end {
             positions.initialize_at_end().await?;
         }
         let state = Mutex::new(State {
             member: None,
-            failure: None,
+            unreported_failure: None,
             commit_result: None,
             is_closing: false,
             close_result: None,
-            last_polled_at: Some(positions.partitions.client().now()),
+            last_polled_at: Some(positions.manager.client().now()),
             has_lost_progress: false,
             delivered_positions: SortedMap::new(),
             lags: Lags::new(group, &positions.topic),
@@ -162,7 +162,7 @@ impl GroupConsumer {
             events: Events::new(),
         });
         let task = spawn(member::run(Arc::clone(&shared))).abort_handle();
-        Ok(GroupConsumer { shared, task, has_records: false, unfinished_end: None })
+        Ok(GroupConsumer { shared, task, last_call_had_records: false, unfinished_end_offset: None })
     }
 
     /// Marks the records of the previous call as processed, and waits for the next records.
@@ -198,17 +198,17 @@ impl GroupConsumer {
             group.put_back();
             let has_put_back = had_work && !group.has_work();
             if has_put_back {
-                self.unfinished_end = None;
+                self.unfinished_end_offset = None;
             }
         }
         self.finish();
         let _poll_guard = PollGuard::begin(&self.shared);
         self.shared.task_wakeup.notify_one();
         let next_records = self.shared.wait_for(|state| {
-            if self.shared.positions.partitions.client().has_reached(Stage::Draining) {
+            if self.shared.positions.manager.client().has_reached(Stage::Draining) {
                 return Some(Err(ClientError::Closed.into()));
             }
-            if let Some(failure) = state.failure.take() {
+            if let Some(failure) = state.unreported_failure.take() {
                 return Some(Err(failure));
             }
             let group = state.group()?;
@@ -228,17 +228,17 @@ impl GroupConsumer {
             Some(Ok(records))
         });
         let records = next_records.await?;
-        self.has_records = records.is_some();
-        self.unfinished_end = records.as_ref().map(|batch| batch.position.offset());
+        self.last_call_had_records = records.is_some();
+        self.unfinished_end_offset = records.as_ref().map(|batch| batch.position.offset());
         Ok(records)
     }
 
     /// Marks the last returned records as processed, without fetching more.
     pub fn finish(&mut self) {
         let mut state = self.shared.state();
-        self.has_records = false;
+        self.last_call_had_records = false;
         self.record_lost_progress(&mut state);
-        self.unfinished_end = None;
+        self.unfinished_end_offset = None;
         self.shared.handle_input(&mut state, GroupInput::Finished);
     }
 
@@ -249,8 +249,8 @@ impl GroupConsumer {
     pub fn finish_before(&mut self, offset: Offset) {
         let mut state = self.shared.state();
         self.record_lost_progress(&mut state);
-        if self.unfinished_end.is_some_and(|end| end <= offset) {
-            self.unfinished_end = None;
+        if self.unfinished_end_offset.is_some_and(|end| end <= offset) {
+            self.unfinished_end_offset = None;
         }
         if let Some(Member { group, .. }) = &mut state.member {
             group.finish_before(self.shared.now(), offset);
@@ -260,7 +260,7 @@ impl GroupConsumer {
 
     /// Records a loss of progress if the application finishes records whose partition the member has lost.
     fn record_lost_progress(&self, state: &mut State) {
-        if self.unfinished_end.is_some() && !state.has_work() {
+        if self.unfinished_end_offset.is_some() && !state.has_work() {
             state.has_lost_progress = true;
         }
     }
@@ -336,9 +336,9 @@ impl GroupConsumer {
             return Err(GroupFailure::Unfit);
         }
         let shared = &self.shared;
-        let has_records = self.has_records;
+        let last_call_had_records = self.last_call_had_records;
         shared.check_open().await?;
-        let namespace = &shared.positions.partitions.client().namespace;
+        let namespace = &shared.positions.manager.client().namespace;
         let mut prefixed_changes = Some(namespace.transaction(changes));
         let commit_start = shared.wait_for(|state| {
             let Some(Member { group, .. }) = &mut state.member else { return Some(Err(GroupFailure::Lost)) };
@@ -346,7 +346,7 @@ impl GroupConsumer {
             if group.is_committing() {
                 return None;
             }
-            let has_lost_records = group.has_work() != has_records;
+            let has_lost_records = group.has_work() != last_call_had_records;
             if has_lost_records {
                 return Some(Err(GroupFailure::Lost));
             }
@@ -361,12 +361,12 @@ impl GroupConsumer {
         });
         commit_start.await?;
         let transacted = shared.wait_for(|state| state.commit_result.take()).await?;
-        let covers_all_records = match (offset, self.unfinished_end) {
+        let covers_all_records = match (offset, self.unfinished_end_offset) {
             (Some(offset), Some(end)) => end <= offset,
             _ => true,
         };
         if transacted.is_met && covers_all_records {
-            self.unfinished_end = None;
+            self.unfinished_end_offset = None;
         }
         Ok(namespace.transacted(transacted))
     }
@@ -395,7 +395,7 @@ impl GroupConsumer {
     pub async fn close(self) -> Result<(), GroupFailure> {
         let earlier_sessions_result = {
             let mut state = self.shared.state();
-            let is_closed = self.shared.positions.partitions.client().has_reached(Stage::Draining);
+            let is_closed = self.shared.positions.manager.client().has_reached(Stage::Draining);
             let failure = if is_closed { ClientError::Closed.into() } else { GroupFailure::Lost };
             let earlier_sessions_result = if state.has_lost_progress { Err(failure) } else { Ok(()) };
             if state.member.is_none() {
@@ -458,7 +458,7 @@ mod tests {
             let member = member().await;
             member.shared.state().has_lost_progress = true;
             if is_closed {
-                member.shared.positions.partitions.client().close();
+                member.shared.positions.manager.client().close();
             }
             assert_eq!(member.close().await, Err(expected));
         }

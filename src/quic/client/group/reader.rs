@@ -14,7 +14,7 @@ use crate::base::id::{LogIndex, Offset};
 use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::client::budget::MemoryShare;
-use crate::quic::client::consumer::{ConsumeFailure, Consumer, Probe};
+use crate::quic::client::consumer::{ConsumeFailure, Consumer, ProbeOutcome};
 
 /// Time for which a node holds the read of a partition without new records.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
@@ -49,13 +49,17 @@ impl PartitionReader {
         }
         let mut consumer = self.new_consumer(supplied_position.or(committed_position));
         // The first read after records does not wait, so that the member learns at once that it is at the end.
-        let mut wait = Duration::ZERO;
+        let mut fetch_wait = Duration::ZERO;
         loop {
             // A read that should not wait may still have to, for memory.
             let first_offset = consumer.position().map(RecordPosition::offset);
             let result = {
-                let read = pin!(consumer.next_in(&self.memory_share, wait));
-                if wait.is_zero() { self.track_lag_during(first_offset, read).await } else { read.await }
+                let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
+                if fetch_wait.is_zero() {
+                    self.track_lag_during(first_offset, read).await
+                } else {
+                    read.await
+                }
             };
             let (records, _reservation) = match result {
                 Ok(records_and_reservation) => records_and_reservation,
@@ -64,7 +68,7 @@ impl PartitionReader {
                     if !has_skipped {
                         sleep(RETRY_DELAY).await;
                     }
-                    wait = Duration::ZERO;
+                    fetch_wait = Duration::ZERO;
                     continue;
                 }
             };
@@ -72,11 +76,11 @@ impl PartitionReader {
             let position = match consumer.position() {
                 Some(position) if consumer.is_checked() => position,
                 Some(_) | None => {
-                    wait = RETRY_DELAY;
+                    fetch_wait = RETRY_DELAY;
                     continue;
                 }
             };
-            wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
+            fetch_wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
             {
                 let mut state = self.shared.state();
                 let next_offset =
@@ -119,16 +123,16 @@ impl PartitionReader {
     }
 
     fn new_consumer(&self, position: Option<RecordPosition>) -> Consumer {
-        let manager = self.shared.positions.partitions.clone();
+        let manager = self.shared.positions.manager.clone();
         let topic = &self.shared.positions.topic;
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
-            None => Consumer::new(manager, topic, self.number, self.start_of_unread()),
+            None => Consumer::new(manager, topic, self.number, self.start_of_unread_log()),
         }
     }
 
     /// Returns where to start in a log of which the group has read nothing.
-    fn start_of_unread(&self) -> StartAt {
+    fn start_of_unread_log(&self) -> StartAt {
         if self.shared.options.stops_at_deletion {
             // Unlike `Earliest`, offset 0 fails if records were deleted.
             StartAt::Offset(Offset::default())
@@ -167,8 +171,10 @@ impl PartitionReader {
         let mut consumer = self.new_consumer(Some(delivered_position));
         while !consumer.is_checked() {
             match consumer.probe().await {
-                Ok(Probe::Answered) | Err(ConsumeFailure::TooLate(_)) => sleep(PROBE_RETRY_DELAY).await,
-                Ok(Probe::NeedsFollowUp) => {}
+                Ok(ProbeOutcome::Answered) | Err(ConsumeFailure::TooLate(_)) => {
+                    sleep(PROBE_RETRY_DELAY).await
+                }
+                Ok(ProbeOutcome::NeedsFollowUp) => {}
                 Err(failure @ ConsumeFailure::Differs { .. }) => {
                     self.skip_or_report(&mut consumer, failure);
                     break;
@@ -199,7 +205,7 @@ impl PartitionReader {
             return false;
         };
         if discontinuity == Discontinuity::Replaced {
-            consumer.seek(self.start_of_unread());
+            consumer.seek(self.start_of_unread_log());
         }
         tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
         shared.events.send(GroupEvent::WentOn(number, discontinuity));

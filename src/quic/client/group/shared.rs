@@ -33,7 +33,7 @@ pub(super) struct State {
     /// `None` between two sessions.
     pub(super) member: Option<Member>,
     /// Last failure that the application has not seen.
-    pub(super) failure: Option<GroupFailure>,
+    pub(super) unreported_failure: Option<GroupFailure>,
     /// Result of the last commit, or the reason why the session ended before it.
     pub(super) commit_result: Option<Result<Transacted, GroupFailure>>,
     pub(super) is_closing: bool,
@@ -74,12 +74,12 @@ impl Shared {
     }
 
     pub(super) fn now(&self) -> Instant {
-        self.positions.partitions.client().now()
+        self.positions.manager.client().now()
     }
 
     /// Fails once the client shuts down, which makes the member leave its group.
     pub(super) async fn check_open(&self) -> Result<(), GroupFailure> {
-        Ok(self.positions.partitions.client().fail_if_reached(Stage::Draining).await?)
+        Ok(self.positions.manager.client().fail_if_reached(Stage::Draining).await?)
     }
 
     /// Returns the time at which the member is evicted, unless the application calls for records.
@@ -98,17 +98,17 @@ impl Shared {
         // A temporary failure must not hide one that the application has to act on.
         let mut state = self.state();
         let has_permanent_failure =
-            state.failure.as_ref().is_some_and(|unseen_failure| !unseen_failure.is_temporary());
+            state.unreported_failure.as_ref().is_some_and(|unseen_failure| !unseen_failure.is_temporary());
         if !has_permanent_failure || !failure.is_temporary() {
-            state.failure = Some(failure);
+            state.unreported_failure = Some(failure);
         }
         self.application_wakeup.notify_one();
     }
 
-    /// Waits until `find` returns a value. It is called whenever the application is woken.
-    pub(super) async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
+    /// Waits until `try_take` returns a value. It is called whenever the application is woken.
+    pub(super) async fn wait_for<T>(&self, mut try_take: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
-            let value = find(&mut self.state());
+            let value = try_take(&mut self.state());
             match value {
                 Some(value) => return value,
                 None => self.application_wakeup.notified().await,

@@ -53,7 +53,7 @@ impl MetadataFollower {
 
     async fn follow(&self) {
         loop {
-            if self.learn_ring_size().await.is_err() {
+            if self.fetch_ring_size().await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
             let applied_index = self.applied_index.get();
@@ -70,7 +70,7 @@ impl MetadataFollower {
     }
 
     /// Asks for the size of the ring, as soon as the feature level makes that final.
-    pub(super) async fn learn_ring_size(&self) -> Result<(), ClientError> {
+    pub(super) async fn fetch_ring_size(&self) -> Result<(), ClientError> {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
         if self.virtual_nodes.get().is_none() && feature_level >= SIZED_RINGS {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;

@@ -154,7 +154,7 @@ pub struct Route {
 }
 
 /// Describes the settings in which a topic differs from the wanted one.
-fn difference(topic: &Topic, requested: &TopicSpec, partition_count: u32) -> String {
+fn describe_differences(topic: &Topic, requested: &TopicSpec, partition_count: u32) -> String {
     let spec = &topic.spec;
     let mut differences = Vec::new();
     let mut compare = |setting: &str, actual: &dyn fmt::Display, requested: &dyn fmt::Display| {
@@ -272,7 +272,7 @@ impl PartitionManager {
             events: events.clone(),
             virtual_nodes: Arc::default(),
         };
-        follower.learn_ring_size().await?;
+        follower.fetch_ring_size().await?;
         if let Some(cluster_virtual_nodes) = follower.cluster_virtual_nodes()
             && settings.virtual_nodes != cluster_virtual_nodes
             && settings.virtual_nodes != VIRTUAL_NODES
@@ -364,7 +364,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let topic_unknown = || PartitionError::TopicUnknown(name.to_owned());
         let partition_count_of =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
@@ -395,7 +395,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::TopicVersionStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let id_and_version =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
         let (topic, version) = id_and_version.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
@@ -422,7 +422,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let topic_id = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
         let topic = topic_id.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         match self.propose(&client, Command::DeleteTopic { topic }).await {
@@ -442,7 +442,7 @@ impl PartitionManager {
     /// Fails if the cluster cannot be reached or rejects the plan. The controller cancels a partly submitted plan.
     #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let mut plan_id = None;
         let part_length = Knob::PlanPart.or(PLAN_PART);
@@ -469,7 +469,7 @@ impl PartitionManager {
     ///
     /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let plan = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
             .ok_or(PartitionError::NoPlan)?;
@@ -486,7 +486,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::NodeUnknown`] if the node has never registered. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         for _ in 0..ATTEMPTS_MAX {
             let record_version =
                 self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
@@ -672,12 +672,12 @@ impl PartitionManager {
     }
 
     /// Returns whether the cluster has the feature level of exchanges.
-    pub(super) fn has_exchanges(&self) -> bool {
+    pub(super) fn supports_exchanges(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= EXCHANGES
     }
 
     /// Returns whether the cluster has the feature level at which batches fence earlier ones.
-    pub(super) fn has_fencing(&self) -> bool {
+    pub(super) fn supports_batch_fencing(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= FENCING
     }
 
@@ -734,7 +734,7 @@ impl PartitionManager {
     /// Admits a change, and refreshes the copy on which it is based. Returns the client that sends it.
     ///
     /// Refreshing only after a refusal would not do: a refusal cannot tell a stale copy from a command that was sent twice.
-    async fn begin_change(&self) -> Result<Client, ClientError> {
+    async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {
         let client = self.client.begin_operation().await?;
         self.refresh().await?;
         Ok(client)
@@ -748,7 +748,7 @@ impl PartitionManager {
     ) -> Option<Result<TopicId, PartitionError>> {
         self.with_metadata(|metadata| {
             let (id, topic) = metadata.topic_named(&spec.name)?;
-            let difference = difference(topic, spec, partition_count);
+            let difference = describe_differences(topic, spec, partition_count);
             Some(if difference.is_empty() {
                 Ok(id)
             } else {

@@ -22,7 +22,7 @@ impl PartitionManager {
     /// below feature level 7. Otherwise fails like [`PartitionManager::configure_topic`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     pub async fn set_replication_factor(&self, name: &str, replicas: u16) -> Result<(), PartitionError> {
-        let client = self.begin_change().await?;
+        let client = self.begin_change_and_refresh().await?;
         let Some(change) = self.with_metadata(|metadata| factor_change(metadata, name, replicas))? else {
             return Ok(());
         };

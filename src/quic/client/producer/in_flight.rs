@@ -50,7 +50,7 @@ impl InFlightBatch {
 
     /// Fails the records whose deadlines have passed. They leave the batch if no leader can have written it. Returns whether the
     /// batch still has records.
-    pub(super) fn expire(&mut self, target: &TargetPartition) -> bool {
+    pub(super) fn expire_records(&mut self, target: &TargetPartition) -> bool {
         let now = Instant::now();
         let newly_expired = self.callers.iter().take_while(|(deadline, _)| *deadline <= now).count();
         if newly_expired == 0 {
@@ -72,7 +72,7 @@ impl InFlightBatch {
     }
 
     /// Reports the result of a batch that has ended to its senders, and returns it.
-    pub(super) fn report(self) -> Result<Answer, Unanswered> {
+    pub(super) fn report_to_callers(self) -> Result<Answer, Unanswered> {
         let outcome = self.request.into_outcome();
         let result = first_record_result(&outcome);
         if let Err(error) = &result {
@@ -109,7 +109,7 @@ fn notify_callers(
             *offset = offset.plus(index);
         }
         // The sender may have given up.
-        let _ = caller.result.send(record_result);
+        let _ = caller.result_sender.send(record_result);
     }
 }
 
@@ -136,9 +136,9 @@ mod tests {
             (true, None, Err(ProduceFailure::Unknown("no answer in time".to_owned()))),
             (true, Some(Ok(Answer::Produced { first })), Ok(first)),
         ] {
-            let partitions = Cluster::at_level(6).answers(answer).manager().await;
-            let target = TargetPartition { partitions, topic: "t".to_owned(), number: 0 };
-            let client = target.partitions.client();
+            let manager = Cluster::at_level(6).answers(answer).manager().await;
+            let target = TargetPartition { manager, topic: "t".to_owned(), number: 0 };
+            let client = target.manager.client();
             let produce =
                 Produce { acks: Acks::All, timeout: SECOND, count: 1, stamp: None, records: Bytes::new() };
             let question = Question::Plain(PartitionRequest::Produce(produce));
@@ -146,13 +146,14 @@ mod tests {
             let batch =
                 NewBatch { payload, predecessor: None, retry_window: SECOND, is_batch_refused: false };
             let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
-            let (result, mut written) = oneshot::channel();
-            let callers = [(Instant::now(), Caller { result, _write: client.begin_write().await.unwrap() })];
+            let (result_sender, mut written) = oneshot::channel();
+            let callers =
+                [(Instant::now(), Caller { result_sender, _write: client.begin_write().await.unwrap() })];
             let mut batch = InFlightBatch::new(request, None, 0, callers.into(), None);
             if is_sent {
                 sleep(SECOND).await;
             }
-            assert_eq!(batch.expire(&target), is_sent);
+            assert_eq!(batch.expire_records(&target), is_sent);
             assert_eq!(written.try_recv().unwrap().map(|written| written.offset), expected);
         }
     }

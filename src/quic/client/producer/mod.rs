@@ -96,7 +96,7 @@ const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///
 /// [`PartitionManager`] shows how to create the topic.
 pub struct Producer {
-    partitions: Arc<PartitionManager>,
+    manager: Arc<PartitionManager>,
     topic: String,
     settings: ProducerSettings,
     queues: Mutex<Queues>,
@@ -110,7 +110,7 @@ struct Queues {
     /// Random stream from which producer IDs are drawn.
     rng: Stream,
     /// Partition of the last record without a key.
-    last_partition: u32,
+    last_round_robin_partition: u32,
 }
 
 struct PartitionQueue {
@@ -128,7 +128,8 @@ impl Producer {
         settings: ProducerSettings,
     ) -> Producer {
         let rng = partitions.client().random_stream("producer");
-        let queues = Mutex::new(Queues { by_partition: SortedMap::new(), rng, last_partition: 0 });
+        let queues =
+            Mutex::new(Queues { by_partition: SortedMap::new(), rng, last_round_robin_partition: 0 });
         let timeout = settings.timeout.min(TIMEOUT_MAX);
         let patience = settings.patience.min(PATIENCE_MAX);
         if timeout < settings.timeout {
@@ -138,7 +139,7 @@ impl Producer {
         }
         let settings = ProducerSettings { timeout, patience, ..settings };
         Producer {
-            partitions,
+            manager: partitions,
             topic: topic.into(),
             settings,
             queues,
@@ -187,7 +188,7 @@ impl Producer {
         requested_partition: Option<u32>,
         content: Content,
     ) -> Result<Written, ProduceFailure> {
-        let client = self.partitions.client();
+        let client = self.manager.client();
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
         let (result_sender, mut result_receiver) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
@@ -202,9 +203,9 @@ impl Producer {
             (partition, Some(metadata_guard))
         };
         let claim = Claim::default();
-        let caller = Caller { result: result_sender, _write };
+        let caller = Caller { result_sender, _write };
         let queued_record = Queued { content, deadline, claim: claim.clone(), caller };
-        let queue = self.queue(partition);
+        let queue = self.queue_sender(partition);
         let enqueue_result = timeout_at(deadline, queue.send(queued_record)).await;
         drop(metadata_guard);
         let queue_timeout_failure =
@@ -241,12 +242,12 @@ impl Producer {
     /// Selects the partition by the local copy of the metadata. A partition that the caller names is checked by its writer.
     fn select_partition(&self, partition: Option<u32>, content: &Content) -> Result<u32, PartitionError> {
         match (partition, content) {
-            (_, Content::Batch(_)) if !self.partitions.has_exchanges() => {
+            (_, Content::Batch(_)) if !self.manager.supports_exchanges() => {
                 Err(ClientError::NotUpgraded("opaque batches need feature level 5".to_owned()).into())
             }
             (Some(partition), _) => Ok(partition),
             (None, Content::Record(Record { key: Some(key), .. })) => {
-                self.partitions.partition_for(&self.topic, RouteBy::Key(key))
+                self.manager.partition_for(&self.topic, RouteBy::Key(key))
             }
             (None, _) => self.next_round_robin(),
         }
@@ -266,7 +267,7 @@ impl Producer {
             if let Ok(partition) = self.select_partition(partition, content) {
                 return Ok((partition, metadata_guard));
             }
-            self.partitions.refresh_after_miss(called_at).await?;
+            self.manager.refresh_after_miss(called_at).await?;
             Ok::<_, PartitionError>((self.select_partition(partition, content)?, metadata_guard))
         };
         match timeout_at(deadline, selection).await {
@@ -277,37 +278,37 @@ impl Producer {
 
     /// Returns the next partition that accepts records, or simply the next one if none does.
     fn next_round_robin(&self) -> Result<u32, PartitionError> {
-        let partition_count = self.partitions.partitions(&self.topic)?.max(1);
+        let partition_count = self.manager.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);
         let is_failing = |number| {
             queues.by_partition.get(&number).is_some_and(|queue| queue.is_failing.load(Ordering::Relaxed))
         };
-        let accepting_partition = self.partitions.with_metadata(|metadata| {
+        let accepting_partition = self.manager.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let accepts_records = |partition: &Partition| {
                 let has_min_isr = partition.in_sync.len() >= partition.min_in_sync(topic.spec.min_in_sync);
                 let needs_min_isr = self.settings.acks == Acks::All;
                 partition.leader.is_some() && (has_min_isr || !needs_min_isr)
             };
-            let mut candidates =
-                (1..=partition_count).map(|step| (queues.last_partition + step) % partition_count);
+            let mut candidates = (1..=partition_count)
+                .map(|step| (queues.last_round_robin_partition + step) % partition_count);
             candidates.find(|&number| {
                 topic.partitions.get(to_usize(number)).is_some_and(accepts_records) && !is_failing(number)
             })
         });
-        let following_partition = (queues.last_partition + 1) % partition_count;
-        queues.last_partition = accepting_partition.unwrap_or(following_partition);
-        Ok(queues.last_partition)
+        let following_partition = (queues.last_round_robin_partition + 1) % partition_count;
+        queues.last_round_robin_partition = accepting_partition.unwrap_or(following_partition);
+        Ok(queues.last_round_robin_partition)
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
-    fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
+    fn queue_sender(&self, partition: u32) -> mpsc::Sender<Queued> {
         let mut queues = lock(&self.queues);
         let Queues { by_partition, rng, .. } = &mut *queues;
         let start_writer = || {
             let (sender, receiver) = mpsc::channel(QUEUED_RECORDS_MAX);
             let target = TargetPartition {
-                partitions: self.partitions.clone(),
+                manager: self.manager.clone(),
                 topic: self.topic.clone(),
                 number: partition,
             };
@@ -315,7 +316,7 @@ impl Producer {
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             let is_failing = writer.failing_flag();
-            self.partitions.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
+            self.manager.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };
         by_partition.entry(partition).or_insert_with(start_writer).sender.clone()

@@ -69,7 +69,7 @@ pub(super) enum Content {
 
 /// The call that waits for the result.
 pub(super) struct Caller {
-    pub(super) result: oneshot::Sender<Result<Written, ProduceFailure>>,
+    pub(super) result_sender: oneshot::Sender<Result<Written, ProduceFailure>>,
     /// Makes a shutdown wait for the record, even if the call is cancelled.
     pub(super) _write: PendingGuard,
 }

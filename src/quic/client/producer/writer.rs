@@ -56,7 +56,7 @@ pub(super) struct Writer {
     /// Limits the bytes in flight.
     window: Window,
     /// Whether the last batch was full or pipelined, and no batch in flight has failed.
-    may_pipeline: bool,
+    is_pipelining: bool,
     /// Whether the last attempt has failed. Records without a key then go to other partitions.
     is_failing: Arc<AtomicBool>,
 }
@@ -77,7 +77,7 @@ impl Writer {
             open_batch_bytes: 0,
             in_flight: VecDeque::new(),
             window: Window::default(),
-            may_pipeline: false,
+            is_pipelining: false,
             is_failing: Arc::default(),
         }
     }
@@ -95,41 +95,42 @@ impl Writer {
             let expires_at = self.in_flight.iter().filter_map(InFlightBatch::expires_at).min();
             let linger_deadline = if accepts_records { self.linger_deadline() } else { None };
             if accepts_records && self.is_open_batch_full() {
-                self.send(None);
+                self.send_batch(None);
             } else if let Some(oldest) = self.in_flight.front_mut() {
                 tokio::select! {
                     biased;
                     _ = oldest.request.advance(&self.target, None) => self.on_progress(),
-                    () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire(),
+                    () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire_records(),
                     Some(queued) = queue.recv(), if accepts_records => self.push(queued),
-                    () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send(None),
+                    () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send_batch(None),
                 }
             } else if self.open_batch.is_empty() {
                 let next_record = tokio::select! {
                     biased;
                     next_record = queue.recv() => next_record,
-                    () = self.probe(), if self.is_failing.load(Ordering::Relaxed) => continue,
+                    () = self.wait_until_accepting(), if self.is_failing.load(Ordering::Relaxed) => continue,
                 };
                 let Some(queued) = next_record else { return };
                 self.push(queued);
             } else {
                 let round = self.rounds.wait().await;
                 self.fill_open_batch(&mut queue);
-                self.send(Some(round));
+                self.send_batch(Some(round));
             }
         }
     }
 
     /// Waits until the partition accepts records again. Below the feature level of that request, the next record finds out.
-    async fn probe(&self) {
-        if !self.target.partitions.has_fencing() {
+    async fn wait_until_accepting(&self) {
+        if !self.target.manager.supports_batch_fencing() {
             self.is_failing.store(false, Ordering::Relaxed);
             return;
         }
         let smallest_batch_bytes = 1;
         let question = Question::Admits(self.settings.acks, smallest_batch_bytes);
-        let until = self.target.partitions.client().now() + PROBE_TIMEOUT;
-        let mut request = LeaderRequest::begin(&self.target, ExpectedLog::default(), question, until);
+        let request_deadline = self.target.manager.client().now() + PROBE_TIMEOUT;
+        let mut request =
+            LeaderRequest::begin(&self.target, ExpectedLog::default(), question, request_deadline);
         let result = match request.wait(&self.target, PROBE_TIMEOUT).await {
             Ok(()) => request.into_outcome().result,
             Err(unanswered) => Err(unanswered),
@@ -177,7 +178,7 @@ impl Writer {
 
     /// Returns whether another batch may follow those in flight.
     fn can_pipeline(&self) -> bool {
-        if !self.may_pipeline || self.in_flight.len() >= to_usize(PRODUCER_SLOTS) {
+        if !self.is_pipelining || self.in_flight.len() >= to_usize(PRODUCER_SLOTS) {
             return false;
         }
         let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed());
@@ -212,10 +213,10 @@ impl Writer {
     }
 
     /// Sends the next batch, as part of a round if there is one.
-    fn send(&mut self, round: Option<Arc<Round>>) {
+    fn send_batch(&mut self, round: Option<Arc<Round>>) {
         let ProducerSettings { acks, timeout, .. } = self.settings;
         let has_backlog = self.is_open_batch_full() || !self.in_flight.is_empty();
-        self.may_pipeline = has_backlog && acks == Acks::All && self.target.partitions.has_exchanges();
+        self.is_pipelining = has_backlog && acks == Acks::All && self.target.manager.supports_exchanges();
         let claimed_records = self.take_batch();
         let Some(latest_deadline) = claimed_records.iter().map(|queued| queued.deadline).max() else {
             return;
@@ -244,7 +245,7 @@ impl Writer {
         };
         let is_idempotent = acks == Acks::All;
         let producer_slot = if is_idempotent {
-            Some(self.producer_state.begin(record_count, self.target.partitions.has_fencing()))
+            Some(self.producer_state.begin(record_count, self.target.manager.supports_batch_fencing()))
         } else {
             None
         };
@@ -259,8 +260,8 @@ impl Writer {
             retry_window: timeout,
             is_batch_refused: self.is_failing.load(Ordering::Relaxed),
         };
-        let until = self.target.partitions.client().now() + time_left;
-        let request = LeaderRequest::begin_batch(&self.target, question, until, batch);
+        let request_deadline = self.target.manager.client().now() + time_left;
+        let request = LeaderRequest::begin_batch(&self.target, question, request_deadline, batch);
         self.in_flight.push_back(InFlightBatch::new(request, producer_slot, bytes, callers, round));
     }
 
@@ -275,17 +276,17 @@ impl Writer {
         let producer_slot = ended_batch.producer_slot.take();
         let record_count = ended_batch.request.record_count();
         let bytes = ended_batch.bytes;
-        let result = ended_batch.report();
+        let result = ended_batch.report_to_callers();
         if let Some(producer_slot) = producer_slot {
             self.producer_state.end(producer_slot, &result, record_count);
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The batches behind a failed one have failed, too, and so would those that are sent after them.
         if has_failed {
-            self.may_pipeline = false;
+            self.is_pipelining = false;
         }
         if result.is_ok() {
-            self.window.acknowledge(self.target.partitions.client().now(), bytes);
+            self.window.acknowledge(self.target.manager.client().now(), bytes);
         }
         let has_recovered = result.is_ok() && has_failed;
         if has_recovered {
@@ -306,9 +307,9 @@ impl Writer {
     }
 
     /// Fails the records in flight whose deadlines have passed, and drops the batches that are left without any.
-    fn expire(&mut self) {
+    fn expire_records(&mut self) {
         self.in_flight.retain_mut(|batch| {
-            let has_records = batch.expire(&self.target);
+            let has_records = batch.expire_records(&self.target);
             if !has_records && let Some(producer_slot) = batch.producer_slot.take() {
                 self.producer_state.abandon(producer_slot);
             }
