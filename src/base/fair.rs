@@ -25,9 +25,9 @@ const QUIET_DELAY_DIVISOR: u64 = 1024;
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Turn {
     /// Virtual time at which the item leaves.
-    time: u64,
+    virtual_time: u64,
     /// Sequence number of the item, which breaks ties.
-    serial: u64,
+    sequence: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -43,29 +43,29 @@ struct Queued<F, T> {
 pub(crate) struct FairQueue<F: Ord, T> {
     items: SortedMap<Turn, Queued<F, T>>,
     /// Start and serial number of each item.
-    starts: BTreeSet<(u64, u64)>,
+    item_starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
-    waiting: SortedMap<F, usize>,
+    item_counts: SortedMap<F, usize>,
     /// Virtual time at which the last item of each flow ends, until that has passed.
-    ends: SortedMap<F, u64>,
+    flow_ends: SortedMap<F, u64>,
     /// The entries of `ends`, ordered by time.
-    by_end: BTreeSet<(u64, F)>,
+    flows_by_end: BTreeSet<(u64, F)>,
     /// The current virtual time.
-    time: u64,
+    virtual_time: u64,
     /// Sequence number of the last item that was queued.
-    serial: u64,
+    sequence: u64,
 }
 
 impl<F: Ord, T> Default for FairQueue<F, T> {
     fn default() -> FairQueue<F, T> {
         FairQueue {
             items: SortedMap::new(),
-            starts: BTreeSet::new(),
-            waiting: SortedMap::new(),
-            ends: SortedMap::new(),
-            by_end: BTreeSet::new(),
-            time: 0,
-            serial: 0,
+            item_starts: BTreeSet::new(),
+            item_counts: SortedMap::new(),
+            flow_ends: SortedMap::new(),
+            flows_by_end: BTreeSet::new(),
+            virtual_time: 0,
+            sequence: 0,
         }
     }
 }
@@ -83,15 +83,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Like [`FairQueue::push`], if the caller may know that the flow has a backlog. On a long link, such a flow can look quiet.
     pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> Turn {
-        self.serial += 1;
+        self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
-        let is_quiet = may_be_quiet && start <= self.time + QUIET_BYTES && !self.waiting.contains_key(&flow);
+        let is_quiet =
+            may_be_quiet && start <= self.virtual_time + QUIET_BYTES && !self.item_counts.contains_key(&flow);
         let departure_time =
             if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR) } else { end };
-        let turn = Turn { time: departure_time, serial: self.serial };
-        *self.waiting.entry(flow).or_default() += 1;
-        self.starts.insert((start, self.serial));
+        let turn = Turn { virtual_time: departure_time, sequence: self.sequence };
+        *self.item_counts.entry(flow).or_default() += 1;
+        self.item_starts.insert((start, self.sequence));
         self.items.insert(turn, Queued { flow, span: start..end, item });
         turn
     }
@@ -110,15 +111,15 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let item_end = next_item.span.end;
         let (_, item) = self.remove_item(turn)?;
         // The virtual time never passes the start of an item that still waits.
-        let earliest_start = self.starts.first().map_or(item_end, |(start, _)| *start);
-        self.time = self.time.max(item_end.min(earliest_start));
+        let earliest_start = self.item_starts.first().map_or(item_end, |(start, _)| *start);
+        self.virtual_time = self.virtual_time.max(item_end.min(earliest_start));
         // Each item adds at most one flow, so forgetting two keeps up.
         for _ in 0..2 {
-            if let Some(&(end, flow)) = self.by_end.first()
-                && end <= self.time
+            if let Some(&(end, flow)) = self.flows_by_end.first()
+                && end <= self.virtual_time
             {
-                self.by_end.remove(&(end, flow));
-                self.ends.remove(&flow);
+                self.flows_by_end.remove(&(end, flow));
+                self.flow_ends.remove(&flow);
             }
         }
         Some(item)
@@ -128,10 +129,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
         let (flow, item) = self.remove_item(turn)?;
-        if !self.waiting.contains_key(&flow)
-            && let Some(end) = self.ends.remove(&flow)
+        if !self.item_counts.contains_key(&flow)
+            && let Some(end) = self.flow_ends.remove(&flow)
         {
-            self.by_end.remove(&(end, flow));
+            self.flows_by_end.remove(&(end, flow));
         }
         Some(item)
     }
@@ -143,10 +144,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     fn remove_item(&mut self, turn: Turn) -> Option<(F, T)> {
         let Queued { flow, span, item } = self.items.remove(&turn)?;
-        self.starts.remove(&(span.start, turn.serial));
-        let count = self.waiting.remove(&flow).unwrap_or_default();
+        self.item_starts.remove(&(span.start, turn.sequence));
+        let count = self.item_counts.remove(&flow).unwrap_or_default();
         if count > 1 {
-            self.waiting.insert(flow, count - 1);
+            self.item_counts.insert(flow, count - 1);
         }
         Some((flow, item))
     }
@@ -161,22 +162,22 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     /// Gives back bytes of an item that a flow has not got, unless it has another one that waits.
     pub(crate) fn refund(&mut self, flow: F, bytes: usize) {
         if bytes > 0
-            && let Some(end) = self.ends.get_mut(&flow)
-            && !self.waiting.contains_key(&flow)
+            && let Some(end) = self.flow_ends.get_mut(&flow)
+            && !self.item_counts.contains_key(&flow)
         {
-            self.by_end.remove(&(*end, flow));
+            self.flows_by_end.remove(&(*end, flow));
             *end = end.saturating_sub(to_u64(bytes));
-            self.by_end.insert((*end, flow));
+            self.flows_by_end.insert((*end, flow));
         }
     }
 
     /// Postpones the end of a flow, and returns it.
     fn advance_flow_end(&mut self, flow: F, bytes: u64) -> u64 {
-        let previous_end = self.ends.get(&flow).copied().unwrap_or_default();
-        let end = previous_end.max(self.time).saturating_add(bytes);
-        self.by_end.remove(&(previous_end, flow));
-        self.by_end.insert((end, flow));
-        self.ends.insert(flow, end);
+        let previous_end = self.flow_ends.get(&flow).copied().unwrap_or_default();
+        let end = previous_end.max(self.virtual_time).saturating_add(bytes);
+        self.flows_by_end.remove(&(previous_end, flow));
+        self.flows_by_end.insert((end, flow));
+        self.flow_ends.insert(flow, end);
         end
     }
 }
@@ -268,6 +269,6 @@ mod tests {
             queue.push(flow, 10, 'e');
             queue.pop();
         }
-        assert!(queue.ends.len() <= 1 && queue.waiting.is_empty());
+        assert!(queue.flow_ends.len() <= 1 && queue.item_counts.is_empty());
     }
 }

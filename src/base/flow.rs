@@ -45,9 +45,9 @@ pub(crate) struct Window {
     /// Start of the current period.
     period_start: Instant,
     /// Bytes acknowledged in the current period.
-    current: usize,
+    current_bytes: usize,
     /// Bytes acknowledged per period before that.
-    previous: usize,
+    previous_bytes: usize,
     /// Shortest round trip, if the sender measures it.
     round_trip: Option<Duration>,
 }
@@ -61,15 +61,15 @@ impl Window {
         if elapsed >= period {
             // More than one period may have passed, so scale the count down to one.
             let bytes_per_period =
-                u128::try_from(self.current).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
+                u128::try_from(self.current_bytes).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
             *self = Window {
                 period_start: now,
-                current: 0,
-                previous: usize::try_from(bytes_per_period).unwrap_or(usize::MAX),
+                current_bytes: 0,
+                previous_bytes: usize::try_from(bytes_per_period).unwrap_or(usize::MAX),
                 ..*self
             };
         }
-        self.current = self.current.saturating_add(bytes);
+        self.current_bytes = self.current_bytes.saturating_add(bytes);
     }
 
     /// Records the time from a request to its reply.
@@ -86,7 +86,7 @@ impl Window {
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
-        let window_bytes = self.current.saturating_add(BYTES_MIN).max(self.previous);
+        let window_bytes = self.current_bytes.saturating_add(BYTES_MIN).max(self.previous_bytes);
         Knob::WindowBytes.or(window_bytes.min(BYTES_MAX))
     }
 

@@ -38,12 +38,12 @@ pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
     for marker in PEM_MARKERS {
         key_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
     }
-    let mut key_end = None;
+    let mut key_line_end = None;
     for word_range in words(text) {
         let word_text = &text[word_range.clone()];
-        let follows_key_line = key_end.is_some_and(|end| is_line_break(&text[end..word_range.start]));
+        let follows_key_line = key_line_end.is_some_and(|end| is_line_break(&text[end..word_range.start]));
         if looks_like_key(word_text) {
-            key_end = Some(word_range.end);
+            key_line_end = Some(word_range.end);
             key_ranges.push(word_range);
         } else if follows_key_line && !word_text.bytes().all(|byte| byte.is_ascii_lowercase()) {
             // The last line of a key can be too short to be recognized by itself.

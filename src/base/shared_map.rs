@@ -107,12 +107,12 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (bound, chunk) = chunk_for_update(&mut self.chunks, key)?;
+        let (chunk_key, chunk) = chunk_for_update(&mut self.chunks, key)?;
         let removed = chunk.remove(key)?;
         self.length -= 1;
         if chunk.len() < CHUNK_ENTRIES_MIN {
-            let bound = bound.clone();
-            self.merge(&bound);
+            let chunk_key = chunk_key.clone();
+            self.merge_with_previous(&chunk_key);
         }
         Some(removed)
     }
@@ -125,19 +125,22 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let first_bound = match start {
-            Bound::Included(key) | Bound::Excluded(key) => self.bound_of(key),
+        let first_chunk_key = match start {
+            Bound::Included(key) | Bound::Excluded(key) => self.chunk_key_of(key),
             Bound::Unbounded => self.chunks.keys().next(),
         };
         // An empty map has no first bound, and yields no chunks.
-        let chunks = first_bound.into_iter().flat_map(|first_bound| self.chunks.range::<K, _>(first_bound..));
+        let chunks = first_chunk_key
+            .into_iter()
+            .flat_map(|first_chunk_key| self.chunks.range::<K, _>(first_chunk_key..));
         chunks.flat_map(move |(_, chunk)| chunk.range::<Q, _>((start, Bound::Unbounded)))
     }
 
     /// Iterates in key order, starting at the key `start` (inclusive).
     pub fn iter_from(&self, start: K) -> impl Iterator<Item = (&K, &V)> {
-        let first_bound = self.bound_of(&start).cloned();
-        let chunks = first_bound.into_iter().flat_map(|first_bound| self.chunks.range(first_bound..));
+        let first_chunk_key = self.chunk_key_of(&start).cloned();
+        let chunks =
+            first_chunk_key.into_iter().flat_map(|first_chunk_key| self.chunks.range(first_chunk_key..));
         chunks.flat_map(move |(_, chunk)| chunk.range(start.clone()..))
     }
 
@@ -152,9 +155,9 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
                 Bound::Included(key) | Bound::Excluded(key) => key,
                 Bound::Unbounded => return self.length,
             };
-            let Some((last_bound, chunk)) = self.chunk_of(key) else { return 0 };
+            let Some((last_chunk_key, chunk)) = self.chunk_of(key) else { return 0 };
             let entries_in_earlier_chunks: usize =
-                self.chunks.range::<K, _>(..last_bound).map(|(_, chunk)| chunk.len()).sum();
+                self.chunks.range::<K, _>(..last_chunk_key).map(|(_, chunk)| chunk.len()).sum();
             entries_in_earlier_chunks + chunk.range::<Q, _>((Bound::Unbounded, end)).count()
         };
         count_up_to(end).saturating_sub(count_up_to(Bound::Excluded(start)))
@@ -174,27 +177,27 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         floor_chunk.or_else(|| self.chunks.first_key_value())
     }
 
-    fn bound_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&K>
+    fn chunk_key_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&K>
     where
         K: Borrow<Q>,
     {
-        self.chunk_of(key).map(|(bound, _)| bound)
+        self.chunk_of(key).map(|(chunk_key, _)| chunk_key)
     }
 
     /// Merges a short chunk with the one before it if both fit into one, and removes an empty one.
-    fn merge(&mut self, bound: &K) {
-        let chunk = &self.chunks[bound];
-        let previous = self.chunks.range::<K, _>(..bound).next_back();
+    fn merge_with_previous(&mut self, chunk_key: &K) {
+        let chunk = &self.chunks[chunk_key];
+        let previous = self.chunks.range::<K, _>(..chunk_key).next_back();
         let fits = previous.is_some_and(|(_, previous_chunk)| {
             previous_chunk.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
         });
         if !fits && !chunk.is_empty() {
             return;
         }
-        let previous_bound = previous.map(|(previous_bound, _)| previous_bound.clone());
-        let removed_chunk = self.chunks.remove(bound).expect("the bound is that of a chunk");
-        if let Some(previous_bound) = previous_bound
-            && let Some(previous_chunk) = self.chunks.get_mut(&previous_bound)
+        let previous_chunk_key = previous.map(|(previous_chunk_key, _)| previous_chunk_key.clone());
+        let removed_chunk = self.chunks.remove(chunk_key).expect("the bound is that of a chunk");
+        if let Some(previous_chunk_key) = previous_chunk_key
+            && let Some(previous_chunk) = self.chunks.get_mut(&previous_chunk_key)
         {
             Arc::make_mut(previous_chunk).extend(Arc::unwrap_or_clone(removed_chunk));
         }
@@ -206,7 +209,7 @@ fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
     chunks: &'a mut Chunks<K, V>,
     key: &K,
 ) -> &'a mut SortedMap<K, V> {
-    if chunks.first_key_value().is_none_or(|(first_bound, _)| key < first_bound) {
+    if chunks.first_key_value().is_none_or(|(first_chunk_key, _)| key < first_chunk_key) {
         // The key becomes the lower bound of the first chunk, which is created if the map is empty.
         let first_chunk = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         chunks.insert(key.clone(), first_chunk);
@@ -236,11 +239,11 @@ where
     V: Clone,
     Q: Ord + ?Sized,
 {
-    let (bound, chunk) = chunks.floor_mut(key)?;
+    let (chunk_key, chunk) = chunks.floor_mut(key)?;
     if Arc::strong_count(chunk) > 1 && !chunk.contains_key(key) {
         return None;
     }
-    Some((bound, Arc::make_mut(chunk)))
+    Some((chunk_key, Arc::make_mut(chunk)))
 }
 
 impl<K: Clone + Ord, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {

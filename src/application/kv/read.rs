@@ -122,12 +122,12 @@ impl KeyValue {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut answer_bytes = 0;
-        let matching: Box<dyn Iterator<Item = &Change<Entry>>> =
+        let changes_in_range: Box<dyn Iterator<Item = &Change<Entry>>> =
             match self.oversized_command.after(self.history()?, after) {
                 Some(all_changes) => Box::new(all_changes.filter(|change| self.includes(range, &change.key))),
                 None => Box::new(self.changes_after(range, after)?),
             };
-        for change in matching {
+        for change in changes_in_range {
             let mut change = change.clone();
             if answer_bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
@@ -187,6 +187,6 @@ impl KeyValue {
     }
 
     fn excludes_system_keys(&self, range: &Range) -> bool {
-        self.has_versions() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
+        self.counts_key_versions() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
     }
 }

@@ -108,7 +108,7 @@ impl KeyValue {
     }
 
     /// Returns whether the store follows feature level [`SYSTEM_KEYS`]: it counts versions, and hides system keys.
-    pub(super) fn has_versions(&self) -> bool {
+    pub(super) fn counts_key_versions(&self) -> bool {
         self.last_changes.is_some()
     }
 
@@ -164,7 +164,7 @@ impl StateMachine for KeyValue {
             self.record_command_index(context.index);
         }
         if context.feature_level >= SYSTEM_KEYS {
-            self.enable_versions();
+            self.enable_key_versions();
         }
         let answer = match Transaction::decode(command) {
             None => match codec::decode_borrowed::<BorrowedCommand<'_>>(command) {
@@ -175,7 +175,9 @@ impl StateMachine for KeyValue {
                 encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
             }
             // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
-            Some(Ok(transaction)) if context.feature_level < SYSTEM_KEYS && transaction.needs_versions() => {
+            Some(Ok(transaction))
+                if context.feature_level < SYSTEM_KEYS && transaction.tests_key_version() =>
+            {
                 encode_answer::<Transacted>(&Err(Refusal::Malformed))
             }
             Some(Err(_)) => encode_answer::<Transacted>(&Err(Refusal::Malformed)),
@@ -194,7 +196,7 @@ impl StateMachine for KeyValue {
         state.last_index = context.index;
         let ephemeral_keys: Vec<Bytes> = state.ephemeral_keys_of(session).cloned().collect();
         for key in ephemeral_keys {
-            self.set(key, None);
+            self.set_or_delete(key, None);
         }
         self.trim_history();
     }
@@ -204,7 +206,7 @@ impl StateMachine for KeyValue {
         state.last_index = context.index;
         state.history = History::begin(context.index);
         self.oversized_command = OversizedCommand::default();
-        if self.has_versions() {
+        if self.counts_key_versions() {
             self.last_changes = Some(LastChanges::starting_after(context.index));
         }
     }
@@ -229,10 +231,10 @@ impl StateMachine for KeyValue {
         self.query_again(query, LogIndex::default())
     }
 
-    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
+    fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
         match Query::decode(query) {
             None => encode_value(self.entry(query).map(|entry| &entry.value)),
-            Some(Ok(query)) => self.answer(&query, seen),
+            Some(Ok(query)) => self.answer(&query, unchanged_until),
             Some(Err(_)) => encode_answer::<()>(&Err(Refusal::Malformed)),
         }
     }

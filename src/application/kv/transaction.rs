@@ -105,7 +105,7 @@ impl Transaction {
     }
 
     /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-    pub(super) fn needs_versions(&self) -> bool {
+    pub(super) fn tests_key_version(&self) -> bool {
         self.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)))
     }
 

@@ -19,7 +19,7 @@ const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
 /// Size of the field after that prefix, which holds the length of the store's part.
 const LENGTH_PREFIX_BYTES: usize = 8;
 /// Index of the last change of a state machine that was restored. It counts as recent.
-const UNKNOWN_INDEX: LogIndex = LogIndex::new(u64::MAX);
+const ALWAYS_RECENT_INDEX: LogIndex = LogIndex::new(u64::MAX);
 /// An index that no history has compacted.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 
@@ -63,18 +63,20 @@ enum Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// Routes a command or a query. `unprefixed` is what follows the prefix, if the bytes have it.
+    /// Routes a command or a query. `machine_payload` is what follows the prefix, if the bytes have it.
     fn of(
         first_versions: FirstVersions,
         version: u16,
         bytes: &'a [u8],
-        unprefixed: Option<&'a [u8]>,
+        machine_payload: Option<&'a [u8]>,
     ) -> Destination<'a> {
         if version < first_versions.store {
             return Destination::Machine(bytes);
         }
-        match unprefixed {
-            Some(unprefixed) if version >= first_versions.machine => Destination::Machine(unprefixed),
+        match machine_payload {
+            Some(machine_payload) if version >= first_versions.machine => {
+                Destination::Machine(machine_payload)
+            }
             Some(_) | None => Destination::Store(bytes),
         }
     }
@@ -138,12 +140,12 @@ impl<S: StateMachine> WithMap<S> {
     }
 
     /// Returns whether the user's state machine can tell which keys have changed.
-    fn reports_keys(&self) -> bool {
+    fn machine_reports_changed_keys(&self) -> bool {
         self.machine.changed_keys(FAR_FUTURE_INDEX).is_some()
     }
 
-    fn route<'a>(&self, version: u16, bytes: &'a [u8], unprefixed: Option<&'a [u8]>) -> Destination<'a> {
-        Destination::of(self.first_versions(), version, bytes, unprefixed)
+    fn route<'a>(&self, version: u16, bytes: &'a [u8], machine_payload: Option<&'a [u8]>) -> Destination<'a> {
+        Destination::of(self.first_versions(), version, bytes, machine_payload)
     }
 
     fn route_query<'a>(&self, query: &'a [u8]) -> Destination<'a> {
@@ -154,14 +156,14 @@ impl<S: StateMachine> WithMap<S> {
     fn for_active_parts(
         &mut self,
         context: &Context,
-        store: impl FnOnce(&mut KeyValue),
-        machine: impl FnOnce(&mut S),
+        call_store: impl FnOnce(&mut KeyValue),
+        call_machine: impl FnOnce(&mut S),
     ) {
         if self.has_store(context.version) {
-            store(&mut self.store);
+            call_store(&mut self.store);
         }
         if self.has_machine(context.version) {
-            machine(&mut self.machine);
+            call_machine(&mut self.machine);
         }
     }
 
@@ -207,10 +209,10 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn authorizer(&self) -> Authorizer {
         let first_versions = self.first_versions();
-        let store = self.store.authorizer();
-        let machine = self.machine.authorizer();
-        let store_for_queries = store.clone();
-        let machine_for_queries = machine.clone();
+        let store_authorizer = self.store.authorizer();
+        let machine_authorizer = self.machine.authorizer();
+        let store_for_queries = store_authorizer.clone();
+        let machine_for_queries = machine_authorizer.clone();
         Authorizer::new(
             move |permissions, bytes| match Destination::of(
                 first_versions,
@@ -218,8 +220,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
                 bytes,
                 strip_own_command(bytes),
             ) {
-                Destination::Store(command) => store.command(permissions, command),
-                Destination::Machine(command) => machine.command(permissions, command),
+                Destination::Store(command) => store_authorizer.command(permissions, command),
+                Destination::Machine(command) => machine_authorizer.command(permissions, command),
             },
             move |permissions, bytes| match Destination::of(
                 first_versions,
@@ -275,7 +277,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             Destination::Store(query) => self.store.waits_for(query),
             Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
-                Some(own_query(if self.reports_keys() { &prefix } else { &[] }))
+                Some(own_query(if self.machine_reports_changed_keys() { &prefix } else { &[] }))
             }
         }
     }
@@ -286,7 +288,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             match self.machine.changed_keys(after) {
                 Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
                 // Its history does not reach back so far.
-                None if self.reports_keys() => return None,
+                None if self.machine_reports_changed_keys() => return None,
                 // All waiting queries of such a state machine wait for the bare prefix.
                 None => keys.push(Bytes::from_static(OWN_QUERY_PREFIX)),
             }
@@ -368,7 +370,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             self.store = store;
         }
         self.version = version;
-        self.last_machine_change = UNKNOWN_INDEX;
+        self.last_machine_change = ALWAYS_RECENT_INDEX;
         Ok(())
     }
 
@@ -410,7 +412,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             core::mem::swap(&mut self.store, store);
         }
         self.version = *version;
-        self.last_machine_change = UNKNOWN_INDEX;
+        self.last_machine_change = ALWAYS_RECENT_INDEX;
         true
     }
 }

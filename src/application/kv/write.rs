@@ -31,8 +31,8 @@ pub(super) struct NewValue {
 
 /// Replaces a value, reusing its allocation if the length is the same and no other reference to it exists. That is
 /// faster than freeing one buffer and allocating another.
-fn overwrite(slot: &mut Bytes, value: &[u8]) {
-    *slot = match core::mem::take(slot).try_into_mut() {
+fn overwrite(stored_value: &mut Bytes, value: &[u8]) {
+    *stored_value = match core::mem::take(stored_value).try_into_mut() {
         Ok(mut buffer) if buffer.len() == value.len() => {
             buffer.copy_from_slice(value);
             buffer.freeze()
@@ -70,7 +70,7 @@ impl KeyValue {
             return Err(Refusal::TooManyOperations);
         }
         // Nothing may fail after the first change.
-        self.check(context, &operations)?;
+        self.check_operations(context, &operations)?;
         self.record_command_index(context.index);
         let mut bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
         let mut outcomes = Vec::new();
@@ -78,14 +78,14 @@ impl KeyValue {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
                     let requested_session = if is_held { context.session } else { None };
-                    let session = self.protected_session(context, &key).or(requested_session);
-                    Outcome::Put(self.set(key, Some(NewValue { value, session })))
+                    let session = self.retained_session(context, &key).or(requested_session);
+                    Outcome::Put(self.set_or_delete(key, Some(NewValue { value, session })))
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
                     let deleted_count = to_u64(keys.len());
                     for key in keys {
-                        self.set(key, None);
+                        self.set_or_delete(key, None);
                     }
                     Outcome::Deleted(deleted_count)
                 }
@@ -97,7 +97,7 @@ impl KeyValue {
         Ok(Transacted { is_met, at: context.index, outcomes })
     }
 
-    /// Runs a scan of a transaction that has passed [`check`](Self::check).
+    /// Runs a scan of a transaction that has passed [`check_operations`](Self::check_operations).
     fn scan_in_transaction(
         &self,
         context: &Context,
@@ -127,7 +127,7 @@ impl KeyValue {
     }
 
     /// Checks that all operations will succeed.
-    fn check(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
+    fn check_operations(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
         let mut new_ephemeral_count = 0;
         let mut deleted_count = 0;
         let is_owned_by_session = |key: &Bytes| {
@@ -174,9 +174,9 @@ impl KeyValue {
     /// Sets a key outside of a transaction.
     fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         if self.has_history() {
-            let session = self.protected_session(context, key);
+            let session = self.retained_session(context, key);
             let new_value = NewValue { value: Bytes::copy_from_slice(value), session };
-            self.set(Bytes::copy_from_slice(key), Some(new_value));
+            self.set_or_delete(Bytes::copy_from_slice(key), Some(new_value));
         } else {
             self.put_without_history(context, key, value);
         }
@@ -184,14 +184,14 @@ impl KeyValue {
 
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
-        let has_versions = self.has_versions();
+        let counts_key_versions = self.counts_key_versions();
         let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
         let mut previous_length = None;
         let update_entry = |versioned: &mut VersionedEntry| {
             previous_length = Some(versioned.entry.value.len());
             overwrite(&mut versioned.entry.value, value);
             versioned.entry.modified = index;
-            if has_versions {
+            if counts_key_versions {
                 versioned.version += 1;
             }
         };
@@ -208,8 +208,8 @@ impl KeyValue {
     }
 
     /// Sets a key, or deletes it if `new_value` is `None`. Returns the previous entry. The history must have started.
-    pub(super) fn set(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
-        let has_versions = self.has_versions();
+    pub(super) fn set_or_delete(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
+        let counts_key_versions = self.counts_key_versions();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
         let index = state.last_index;
         let existing = Key::find(&self.keys, &key);
@@ -220,7 +220,7 @@ impl KeyValue {
         let replaced = match new_entry.clone() {
             Some(entry) => {
                 // Releases before 0.1.2 have no version counter, and all replicas must agree.
-                let version = if has_versions { old_version + 1 } else { 1 };
+                let version = if counts_key_versions { old_version + 1 } else { 1 };
                 self.keys.insert(key.clone().into(), VersionedEntry { entry, version })
             }
             None => self.keys.remove(&key[..]),
@@ -249,10 +249,10 @@ impl KeyValue {
     }
 
     /// Returns the session that a system key stays attached to when any client overwrites it.
-    fn protected_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
-        let is_protected =
+    fn retained_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
+        let keeps_session =
             context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
-        if !is_protected {
+        if !keeps_session {
             return None;
         }
         self.entry(key)?.session
@@ -261,7 +261,7 @@ impl KeyValue {
     /// Records the index of a command, and starts the history on the first call.
     pub(super) fn record_command_index(&mut self, index: LogIndex) {
         let previous_index = LogIndex::new(index.value().saturating_sub(1));
-        if !self.has_history() && self.has_versions() {
+        if !self.has_history() && self.counts_key_versions() {
             self.last_changes = Some(LastChanges::starting_after(previous_index));
         }
         let initial_state = || TransactionState {
@@ -290,8 +290,8 @@ impl KeyValue {
     }
 
     /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-    pub(super) fn enable_versions(&mut self) {
-        if !self.has_versions() {
+    pub(super) fn enable_key_versions(&mut self) {
+        if !self.counts_key_versions() {
             let compacted_index = self.transaction_state.as_ref().map(|state| state.history.kept());
             self.last_changes = Some(LastChanges::starting_after(compacted_index.unwrap_or_default()));
         }

@@ -101,14 +101,14 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        let Ok((needed_version, version_bytes)) = codec::decode_prefix::<u16>(command) else {
+        let Ok((needed_version, version_length)) = codec::decode_prefix::<u16>(command) else {
             return Ok(encode(&CommandResult::<()>::Malformed));
         };
         // Check the version first, because an older binary may be unable to decode the command.
         if needed_version > context.version {
             return Ok(encode(&CommandResult::<()>::TooEarly(context.version)));
         }
-        let command = &command[version_bytes..];
+        let command = &command[version_length..];
         match encoding::decode_exactly(command, T::max_depth(context.version)) {
             Err(error) if context.feature_level < DEPTH_LIMIT && depth::is_too_deep(&error) => {
                 // An earlier release may have applied this command, so it must have the same result.
@@ -239,10 +239,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
         if !T::is_long_query(&decoded) {
             return None;
         }
-        let snapshot_copy = self.clone();
+        let state_copy = self.clone();
         let context = *context;
         let query = query.to_vec();
-        Some(Frozen::new(move || snapshot_copy.query_in(&context, &query)))
+        Some(Frozen::new(move || state_copy.query_in(&context, &query)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {

@@ -59,9 +59,9 @@ pub(crate) enum CommandResult<A> {
 
 impl<A: Serialize> CommandResult<A> {
     pub(super) fn encode(&self) -> Bytes {
-        let encode_failure =
+        let encode_as_unencodable =
             |error: CodecError| codec::encode(&CommandResult::<()>::Unencodable(error.to_string()));
-        codec::try_encode(self).unwrap_or_else(encode_failure).into()
+        codec::try_encode(self).unwrap_or_else(encode_as_unencodable).into()
     }
 }
 
@@ -91,9 +91,9 @@ pub(crate) enum QueryResult<R> {
 
 impl<R: Serialize> QueryResult<R> {
     pub(super) fn encode(&self) -> Bytes {
-        let encode_failure =
+        let encode_as_unencodable =
             |error: CodecError| codec::encode(&QueryResult::<()>::Unencodable(error.to_string()));
-        codec::try_encode(self).unwrap_or_else(encode_failure).into()
+        codec::try_encode(self).unwrap_or_else(encode_as_unencodable).into()
     }
 }
 
@@ -114,8 +114,8 @@ pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<Mode>) -> Result
 /// Returns the version that a typed command needs, and its encoded value. `WithMap` may have removed its prefix.
 pub(super) fn split_command(bytes: &[u8]) -> Option<(u16, &[u8])> {
     let command = strip_own_command(bytes).unwrap_or(bytes).strip_prefix(&[TYPED_PREFIX])?;
-    let (needed_version, version_bytes) = codec::decode_prefix(command).ok()?;
-    Some((needed_version, &command[version_bytes..]))
+    let (needed_version, version_length) = codec::decode_prefix(command).ok()?;
+    Some((needed_version, &command[version_length..]))
 }
 
 /// Decodes a query, with or without its prefix.

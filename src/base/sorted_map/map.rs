@@ -217,27 +217,29 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let leading_chunks = self.leading_chunks.as_slice();
-        let mut chunks = 0..leading_chunks.len();
-        while chunks.start < chunks.end {
-            let middle = (chunks.start + chunks.end) / 2;
+        let mut candidate_chunks = 0..leading_chunks.len();
+        while candidate_chunks.start < candidate_chunks.end {
+            let middle = (candidate_chunks.start + candidate_chunks.end) / 2;
             match leading_chunks[middle].as_slice() {
-                [.., (last_key, _)] if last_key.borrow().cmp(key).is_lt() => chunks.start = middle + 1,
-                _ => chunks.end = middle,
+                [.., (last_key, _)] if last_key.borrow().cmp(key).is_lt() => {
+                    candidate_chunks.start = middle + 1
+                }
+                _ => candidate_chunks.end = middle,
             }
         }
-        let chunk_index = chunks.start;
+        let chunk_index = candidate_chunks.start;
         let entries = self.chunk(chunk_index);
-        let mut indexes = 0..entries.len();
-        while indexes.start < indexes.end {
-            let index = (indexes.start + indexes.end) / 2;
+        let mut candidate_indexes = 0..entries.len();
+        while candidate_indexes.start < candidate_indexes.end {
+            let index = (candidate_indexes.start + candidate_indexes.end) / 2;
             let (candidate, _) = &entries[index];
             match candidate.borrow().cmp(key) {
-                Ordering::Less => indexes.start = index + 1,
+                Ordering::Less => candidate_indexes.start = index + 1,
                 Ordering::Equal => return Ok(Position { chunk: chunk_index, index }),
-                Ordering::Greater => indexes.end = index,
+                Ordering::Greater => candidate_indexes.end = index,
             }
         }
-        Err(Position { chunk: chunk_index, index: indexes.start })
+        Err(Position { chunk: chunk_index, index: candidate_indexes.start })
     }
 
     /// Returns the position before the entries that a lower bound admits.
@@ -304,13 +306,14 @@ impl<K, V> SortedMap<K, V> {
     /// Inserts an entry, and returns its position.
     #[inline(never)]
     pub(super) fn insert_at(&mut self, mut position: Position, key: K, value: V) -> Position {
-        if let Some(middle) = split_point(self.chunk(position.chunk).len(), position.index, self.length) {
+        if let Some(split_index) = split_point(self.chunk(position.chunk).len(), position.index, self.length)
+        {
             let chunk = self.chunk_mut(position.chunk);
-            let upper_half = chunk.split_off(middle);
+            let upper_half = chunk.split_off(split_index);
             let lower_half = mem::replace(chunk, upper_half);
             self.leading_chunks.insert(position.chunk, lower_half);
-            if position.index >= middle {
-                position = Position { chunk: position.chunk + 1, index: position.index - middle };
+            if position.index >= split_index {
+                position = Position { chunk: position.chunk + 1, index: position.index - split_index };
             }
         }
         self.chunk_mut(position.chunk).insert(position.index, (key, value));

@@ -45,16 +45,16 @@ fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -
 
 fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
     let Some(decoded) = Query::decode(query) else { return check_key(permissions, Access::Read, query) };
-    let keys = match decoded.map_err(|_| malformed())? {
+    let range = match decoded.map_err(|_| malformed())? {
         Query::Scan(scan) => scan.range,
-        Query::Count(keys) | Query::Watch { range: keys, .. } => keys,
+        Query::Count(range) | Query::Watch { range, .. } => range,
         Query::Version(key) => Range::key(key),
         Query::Held { .. } => {
             return Err(Denial::new("a restricted client may not list the keys of sessions"));
         }
     };
     // Clients of all releases read the empty key to learn the current index.
-    if keys == Range::key("") { Ok(()) } else { check_range(permissions, Access::Read, &keys) }
+    if range == Range::key("") { Ok(()) } else { check_range(permissions, Access::Read, &range) }
 }
 
 fn check_key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Result<(), Denial> {
@@ -64,23 +64,23 @@ fn check_key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Resul
     permissions.require_name(access, Resource::Key, key)
 }
 
-fn check_range(permissions: &Permissions<'_>, access: Access, keys: &Range) -> Result<(), Denial> {
-    if keys.start().starts_with(SYSTEM_PREFIX.as_bytes()) {
-        return check_system_range(permissions, access, keys);
+fn check_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> Result<(), Denial> {
+    if range.start().starts_with(SYSTEM_PREFIX.as_bytes()) {
+        return check_system_range(permissions, access, range);
     }
-    if keys.is_single() {
-        return check_key(permissions, access, keys.start());
+    if range.is_single() {
+        return check_key(permissions, access, range.start());
     }
-    if permissions.prefixes(access, Resource::Key).any(|prefix| keys.is_within(prefix.as_bytes())) {
+    if permissions.prefixes(access, Resource::Key).any(|prefix| range.is_within(prefix.as_bytes())) {
         return Ok(());
     }
-    if *keys == Range::all() {
+    if *range == Range::all() {
         return Err(permissions.missing_permission(access, "all keys, so name a prefix"));
     }
     // The range is denied. Prefer the simpler reason that even its first key is.
-    check_key(permissions, access, keys.start())?;
+    check_key(permissions, access, range.start())?;
     Err(permissions
-        .missing_permission(access, format_args!("the whole range from key {}", quoted(keys.start()))))
+        .missing_permission(access, format_args!("the whole range from key {}", quoted(range.start()))))
 }
 
 fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> Result<(), Denial> {

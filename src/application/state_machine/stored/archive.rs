@@ -53,12 +53,12 @@ pub(crate) struct Archive {
     /// The node's snapshot, if its log does not lead to the rows.
     anchor: Option<Revision>,
     /// Number of calls before the next record.
-    calls_read: u64,
-    next_part_kind: NextPart,
+    passed_call_count: u64,
+    next_stage: Stage,
 }
 
 #[derive(Clone)]
-enum NextPart {
+enum Stage {
     Head,
     /// The remaining records, and then the rows after this key.
     Rows(Option<Bytes>),
@@ -82,48 +82,48 @@ impl Archive {
         if let Some(snapshot) = self.anchor.take() {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
-        Ok(Some(match self.next_part_kind.clone() {
-            NextPart::Head => {
-                self.next_part_kind = NextPart::Rows(None);
+        Ok(Some(match self.next_stage.clone() {
+            Stage::Head => {
+                self.next_stage = Stage::Rows(None);
                 Part::Head(self.reader.revision)
             }
-            NextPart::Rows(_) if self.calls_read < self.reader.revision.call_count => {
+            Stage::Rows(_) if self.passed_call_count < self.reader.revision.call_count => {
                 Part::Record(self.read_next_record()?)
             }
-            NextPart::Rows(after_key) => {
+            Stage::Rows(after_key) => {
                 let chunk = read_rows(&self.reader, after_key, chunk_bytes)?;
-                self.next_part_kind = if chunk.is_last { NextPart::End } else { NextPart::Rows(chunk.end()) };
+                self.next_stage = if chunk.is_last { Stage::End } else { Stage::Rows(chunk.end()) };
                 Part::Rows { rows: chunk.rows, is_last: chunk.is_last }
             }
-            NextPart::File(offset) => {
+            Stage::File(offset) => {
                 // A restore needs the records in the file, too, so check that all of them are intact.
-                while self.calls_read < self.reader.revision.call_count {
+                while self.passed_call_count < self.reader.revision.call_count {
                     self.read_next_record()?;
                 }
                 let chunk = read_file(&self.reader, BACKUP_FILE_ID, offset, chunk_bytes)?;
                 let end_offset = offset + length_of(&chunk.bytes);
-                self.next_part_kind =
-                    if end_offset < chunk.file.length { NextPart::File(end_offset) } else { NextPart::End };
+                self.next_stage =
+                    if end_offset < chunk.file.length { Stage::File(end_offset) } else { Stage::End };
                 Part::File(chunk)
             }
-            NextPart::End => return Ok(None),
+            Stage::End => return Ok(None),
         }))
     }
 
-    fn open(engine: &mut Engine, calls_read: u64) -> DatabaseResult<Archive> {
-        let next_part_kind =
-            if engine.settings.copy_method == CopyMethod::File { NextPart::File(0) } else { NextPart::Head };
+    fn open(engine: &mut Engine, passed_call_count: u64) -> DatabaseResult<Archive> {
+        let next_stage =
+            if engine.settings.copy_method == CopyMethod::File { Stage::File(0) } else { Stage::Head };
         Ok(Archive {
             reader: engine.open_reader(DatabaseReader::Backup)?,
             anchor: None,
-            calls_read,
-            next_part_kind,
+            passed_call_count,
+            next_stage,
         })
     }
 
     fn read_next_record(&mut self) -> DatabaseResult<Record> {
-        let record = self.record_after(self.calls_read)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
-        self.calls_read = record.end.call_count;
+        let record = self.record_after(self.passed_call_count)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
+        self.passed_call_count = record.end.call_count;
         Ok(record)
     }
 
@@ -134,22 +134,22 @@ impl Archive {
     /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
         let mut search_end = self.reader.revision.call_count;
-        let mut is_intact = true;
-        while self.calls_read < search_end {
-            let middle = self.calls_read.midpoint(search_end);
+        let mut is_last_skipped_intact = true;
+        while self.passed_call_count < search_end {
+            let middle = self.passed_call_count.midpoint(search_end);
             match self.record_after(middle)? {
                 Some(record) if record.end.index > index => search_end = middle,
                 Some(record) => {
-                    self.calls_read = record.end.call_count;
-                    is_intact = true;
+                    self.passed_call_count = record.end.call_count;
+                    is_last_skipped_intact = true;
                 }
                 None => {
-                    self.calls_read = middle + 1;
-                    is_intact = false;
+                    self.passed_call_count = middle + 1;
+                    is_last_skipped_intact = false;
                 }
             }
         }
-        if is_intact { Ok(()) } else { Err(CORRUPT_JOURNAL_MESSAGE.into()) }
+        if is_last_skipped_intact { Ok(()) } else { Err(CORRUPT_JOURNAL_MESSAGE.into()) }
     }
 }
 
@@ -172,7 +172,7 @@ impl Restorer {
     ) -> Result<(), DatabaseError> {
         let part = unseal(part);
         let is_file = matches!(part, Some(Part::File(_)));
-        let result = self.handle.with(|engine| {
+        let result = self.handle.run_guarded(|engine| {
             match part.ok_or("the backup has an unknown format")? {
                 Part::Anchor { snapshot, version, time } => {
                     engine.position.advance_to(snapshot);
@@ -195,7 +195,8 @@ impl Restorer {
                     engine.header.base_call_count =
                         engine.header.base_call_count.min(record.start.call_count);
                     engine.header.journal_bytes += length_of(&sealed);
-                    engine.write_journal(vec![(record.end.call_count, Some(sealed))], SyncMode::IfDue)?;
+                    engine
+                        .commit_with_journal(vec![(record.end.call_count, Some(sealed))], SyncMode::IfDue)?;
                 }
                 Part::Rows { rows, is_last } => {
                     let phase = if is_last { Phase::Complete } else { engine.header.phase.clone() };
@@ -244,7 +245,7 @@ impl Engine {
 impl DatabaseHandle {
     /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last_index`.
     pub(crate) fn archive(&self, last_index: LogIndex) -> Result<Archive, CallError> {
-        self.with(|engine| match engine.find_gap(last_index)? {
+        self.run_guarded(|engine| match engine.find_gap(last_index)? {
             None => Archive::open(engine, engine.position.revision().call_count),
             Some(_) => Ok(Archive {
                 anchor: Some(engine.position.revision()),
@@ -256,19 +257,19 @@ impl DatabaseHandle {
     /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
     pub(crate) fn archive_after(&self, snapshot_index: LogIndex) -> Result<Option<Archive>, CallError> {
         let open_archive = |engine: &mut Engine| {
-            if !engine.is_current() {
+            if !engine.is_at_head() {
                 return Ok(None);
             }
             Archive::open(engine, engine.header.base_call_count).map(Some)
         };
-        let Some(mut archive) = self.read(open_archive)? else { return Ok(None) };
+        let Some(mut archive) = self.commit_and_read(open_archive)? else { return Ok(None) };
         catch_failure(|| archive.skip_to(snapshot_index))?;
         Ok(Some(archive))
     }
 
     /// Reads all rows, and returns their size in bytes.
     pub(crate) fn measure_rows(&self) -> Result<u64, CallError> {
-        self.read(|engine| Ok(hash_rows(&*engine.open_reader(DatabaseReader::Backup)?)?.bytes))
+        self.commit_and_read(|engine| Ok(hash_rows(&*engine.open_reader(DatabaseReader::Backup)?)?.bytes))
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
@@ -282,7 +283,7 @@ impl DatabaseHandle {
 
     /// Gives the importer's state a revision, as if one call at this index had produced it.
     pub(crate) fn assign_import_revision(&self, index: LogIndex, version: u16) -> Result<(), CallError> {
-        self.with(|engine| {
+        self.run_guarded(|engine| {
             if engine.import_phase != ImportPhase::Loaded {
                 return Ok(());
             }
@@ -303,7 +304,7 @@ impl DatabaseHandle {
     /// Replaces everything by the initial data and the importer's state, for a backup from before the state was on disk.
     pub(crate) fn reset(&self) -> Result<(), DatabaseError> {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
-        let result = self.with(|engine| {
+        let result = self.run_guarded(|engine| {
             engine.discard_spool()?;
             if engine.settings.copy_method == CopyMethod::Rows {
                 engine.begin_copy(Revision::default(), FIRST_VERSION, Duration::ZERO, None)?;
@@ -328,7 +329,7 @@ impl DatabaseHandle {
                     ..Header::default()
                 };
             }
-            engine.write_journal(Vec::new(), SyncMode::Force)
+            engine.commit_with_journal(Vec::new(), SyncMode::Force)
         });
         result.map_err(|error| if is_import { DatabaseError::Restore(error.message) } else { error.into() })
     }

@@ -51,9 +51,9 @@ pub(super) struct Engine {
     /// The header, including the open transaction.
     pub(super) header: Header,
     /// Version of the state machine at the head, if the database has recorded it.
-    pub(super) version: Option<u16>,
+    pub(super) recorded_version: Option<u16>,
     /// Cluster time at the head, or zero if the database has not recorded it.
-    pub(super) time: Duration,
+    pub(super) head_time: Duration,
     /// The snapshots in the database's [`Anchor`], which are known to belong to the same history as its rows.
     anchored_snapshots: Vec<Revision>,
     pub(super) position: ReplayPosition,
@@ -62,11 +62,11 @@ pub(super) struct Engine {
     /// Bytes that were committed since the last sync.
     unsynced_bytes: usize,
     /// Index of the node's durable snapshot. A restart replays the calls after it.
-    pub(super) checkpoint: LogIndex,
+    pub(super) durable_snapshot_index: LogIndex,
     /// Whether this process began with a forced recovery, whose snapshot becomes durable only with the node's first write.
     pub(super) began_with_recovery: bool,
     /// Whether a snapshot has a revision other than the empty one, which all clusters share.
-    pub(super) has_identifying_snapshot: bool,
+    pub(super) has_nonempty_snapshot: bool,
     pub(super) incoming: IncomingTransfer,
     /// Whether this process has looked for the spool of an earlier one.
     pub(super) has_loaded_spool: bool,
@@ -77,7 +77,7 @@ pub(super) struct Engine {
     pub(super) last_tick_at: Instant,
     /// Whether the last trim deleted as many records as one commit may.
     #[cfg(feature = "knobs")]
-    pub(super) is_trimming: bool,
+    pub(super) has_hit_trim_limit: bool,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
     pub(super) failure: Option<CallError>,
 }
@@ -91,16 +91,16 @@ impl Engine {
             settings: Settings::new(&*database),
             database: Some(database),
             header: Header::default(),
-            version: None,
-            time: Duration::ZERO,
+            recorded_version: None,
+            head_time: Duration::ZERO,
             anchored_snapshots: Vec::new(),
             position: ReplayPosition::new(),
             transaction: None,
             // The last process may have left its commits in the page cache.
             unsynced_bytes: NOMINAL_UNSYNCED_BYTES,
-            checkpoint: LogIndex::default(),
+            durable_snapshot_index: LogIndex::default(),
             began_with_recovery: false,
-            has_identifying_snapshot: false,
+            has_nonempty_snapshot: false,
             incoming: IncomingTransfer::default(),
             has_loaded_spool: false,
             space: Space::new(),
@@ -108,7 +108,7 @@ impl Engine {
             import_phase: ImportPhase::Off,
             last_tick_at: Instant::ORIGIN,
             #[cfg(feature = "knobs")]
-            is_trimming: false,
+            has_hit_trim_limit: false,
             failure: None,
         };
         catch_panic(|| engine.load())?.map_err(|error| match error.downcast() {
@@ -117,7 +117,7 @@ impl Engine {
         })?;
         // A new database contains the position before the first call.
         if engine.header.phase == Phase::Complete && engine.header.head == Revision::default() {
-            engine.position.on_checked(None);
+            engine.position.on_gap_checked(None);
         }
         Ok(engine)
     }
@@ -138,7 +138,7 @@ impl Engine {
                 return Err(DatabaseError::NotEmpty.into());
             }
             self.initialize()?;
-            return self.write_journal(Vec::new(), SyncMode::IfDue);
+            return self.commit_with_journal(Vec::new(), SyncMode::IfDue);
         };
         if let Some((format, _)) = journal::verify_checksum(&sealed_header)
             && format != FORMAT
@@ -149,19 +149,19 @@ impl Engine {
         let anchor: Option<Anchor> = view.journal(ANCHOR_RECORD)?.and_then(|(_, record)| unseal(&record));
         let last_record = journal::record_after(&**view, self.header.head.call_count.saturating_sub(1))?;
         if let Some(last_call) = last_record.as_ref().and_then(|record| record.calls.last()) {
-            self.time = last_call.time;
-            self.version = Some(last_call.version);
+            self.head_time = last_call.time;
+            self.recorded_version = Some(last_call.version);
             self.anchored_snapshots = anchor.map(|anchor| anchor.snapshots).unwrap_or_default();
             return Ok(());
         }
-        self.time = anchor.as_ref().map(|anchor| anchor.time).unwrap_or_default();
+        self.head_time = anchor.as_ref().map(|anchor| anchor.time).unwrap_or_default();
         let is_journal_empty = self.header.base_call_count == self.header.head.call_count;
         if is_journal_empty && let Some(anchor) = anchor {
-            self.version = Some(anchor.version);
+            self.recorded_version = Some(anchor.version);
             self.anchored_snapshots = anchor.snapshots;
         } else {
             // A corrupt record may have raised the rows beyond the version in the anchor.
-            self.version = None;
+            self.recorded_version = None;
             self.anchored_snapshots.clear();
         }
         Ok(())
@@ -170,8 +170,8 @@ impl Engine {
     /// Writes the initial data to a database without rows, in the open transaction.
     pub(super) fn initialize(&mut self) -> DatabaseResult<()> {
         self.header = Header::default();
-        self.version = None;
-        self.time = Duration::ZERO;
+        self.recorded_version = None;
+        self.head_time = Duration::ZERO;
         self.anchored_snapshots.clear();
         self.database()?.initialize()
     }
@@ -213,11 +213,11 @@ impl Engine {
     pub(super) fn move_to_snapshot(&mut self, revision: Revision, version: u16) {
         let is_trusted = self.position.is_trusted();
         if is_trusted {
-            self.version = Some(self.head_version());
+            self.recorded_version = Some(self.head_version());
         }
         self.position.restore_snapshot(revision, version);
         if revision.call_count > 0 {
-            self.has_identifying_snapshot = true;
+            self.has_nonempty_snapshot = true;
         }
         if is_trusted && revision != self.header.head {
             // The node finds an error through the handle.
@@ -237,9 +237,9 @@ impl Engine {
         let anchor = Anchor {
             snapshots: self.anchored_snapshots.clone(),
             version: self.head_version(),
-            time: self.time,
+            time: self.head_time,
         };
-        self.write_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], SyncMode::Force)
+        self.commit_with_journal(vec![(ANCHOR_RECORD, Some(seal(&anchor)))], SyncMode::Force)
     }
 
     /// Returns whether the anchor names the node's snapshot.
@@ -269,11 +269,11 @@ impl Engine {
     }
 
     pub(super) fn head_version(&self) -> u16 {
-        self.version.unwrap_or(self.position.snapshot_version())
+        self.recorded_version.unwrap_or(self.position.snapshot_version())
     }
 
     /// Returns whether the rows are those of the node's revision.
-    pub(super) fn is_current(&self) -> bool {
+    pub(super) fn is_at_head(&self) -> bool {
         self.position.is_usable() && self.position.revision() == self.header.head
     }
 
@@ -289,7 +289,7 @@ impl Engine {
     }
 
     /// Makes the node's next call, or looks it up in the journal. Returns its answer.
-    pub(super) fn call(&mut self, call: Call) -> DatabaseResult<Bytes> {
+    pub(super) fn execute_or_replay(&mut self, call: Call) -> DatabaseResult<Bytes> {
         if self.import_phase != ImportPhase::Off {
             return self.active_importer()?.execute(&call);
         }
@@ -299,8 +299,8 @@ impl Engine {
         if self.position.is_skipping() {
             return Ok(Bytes::new());
         }
-        if self.is_current() {
-            let answer = self.append(call)?;
+        if self.is_at_head() {
+            let answer = self.execute_at_head(call)?;
             self.position.advance_to(self.header.head);
             return Ok(answer);
         }
@@ -326,7 +326,7 @@ impl Engine {
         if !self.position.is_usable() {
             return Ok(None);
         }
-        if self.is_current() {
+        if self.is_at_head() {
             return self.database()?.next_deadline();
         }
         match self.next_journaled_call()? {
@@ -336,13 +336,13 @@ impl Engine {
     }
 
     /// Makes a call at the head of the database.
-    pub(super) fn append(&mut self, mut call: Call) -> DatabaseResult<Bytes> {
+    pub(super) fn execute_at_head(&mut self, mut call: Call) -> DatabaseResult<Bytes> {
         call.execute(self.database()?)?;
         let answer = call.answer.clone();
         let previous_head = self.header.head;
         self.header.head = previous_head.after_call(&call);
-        self.version = Some(call.version);
-        self.time = call.time;
+        self.recorded_version = Some(call.version);
+        self.head_time = call.time;
         self.space.record_write(call.length());
         let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(previous_head));
         transaction.push(call);
@@ -357,7 +357,7 @@ impl Engine {
     pub(super) fn commit(&mut self, sync: SyncMode) -> DatabaseResult<()> {
         let Some(OpenTransaction { start, calls, bytes: calls_bytes }) = self.transaction.take() else {
             if sync == SyncMode::Force && self.unsynced_bytes > 0 {
-                self.write_journal(Vec::new(), SyncMode::Force)?;
+                self.commit_with_journal(Vec::new(), SyncMode::Force)?;
             }
             return Ok(());
         };
@@ -371,11 +371,11 @@ impl Engine {
         self.readers.written_bytes += length_of(&record);
         self.unsynced_bytes += calls_bytes;
         changes.push((self.header.head.call_count, Some(record)));
-        self.write_journal(changes, sync)
+        self.commit_with_journal(changes, sync)
     }
 
     /// Commits the open transaction together with the header. Nothing else commits.
-    pub(super) fn write_journal(
+    pub(super) fn commit_with_journal(
         &mut self,
         mut changes: Vec<JournalChange>,
         sync: SyncMode,
@@ -402,17 +402,17 @@ impl Engine {
     fn allowance(&self) -> Allowance {
         Allowance {
             bytes: self.settings.journal_bytes.max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
-            lost_space_bytes: self.space.reader_allowance(),
+            lost_space_bytes: self.space.lost_space_allowance(),
         }
     }
 
     /// Takes the views of the readers that retain too much. Returns whether there were any.
     pub(super) fn drop_readers_over_allowance(&mut self) -> bool {
-        let has_dropped = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
-        if has_dropped {
+        let has_dropped_readers = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
+        if has_dropped_readers {
             self.transfer_source.on_readers_dropped();
         }
-        has_dropped
+        has_dropped_readers
     }
 
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
@@ -429,8 +429,8 @@ impl Engine {
                 break;
             }
             // A corrupt record is of no use to any node.
-            let is_after_snapshot =
-                unseal::<Record>(&sealed_record).is_some_and(|record| record.end.index > self.checkpoint);
+            let is_after_snapshot = unseal::<Record>(&sealed_record)
+                .is_some_and(|record| record.end.index > self.durable_snapshot_index);
             if is_after_snapshot {
                 break;
             }
@@ -444,7 +444,7 @@ impl Engine {
         }
         #[cfg(feature = "knobs")]
         {
-            self.is_trimming = deletions.len() == TRIMMED_RECORDS_MAX;
+            self.has_hit_trim_limit = deletions.len() == TRIMMED_RECORDS_MAX;
         }
         Ok(deletions)
     }
@@ -497,7 +497,7 @@ impl Engine {
             self.committed_view()?,
             self.header.head,
             self.head_version(),
-            self.time,
+            self.head_time,
             self.header.rows_bytes,
         );
         Ok(self.readers.register(purpose, reader, self.space.usable_bytes()))
@@ -526,8 +526,8 @@ impl Engine {
         let phase = Phase::Copying { after_key: None, source };
         self.header =
             Header { head, base_call_count: head.call_count, journal_bytes: 0, rows_bytes: 0, phase };
-        self.version = Some(version);
-        self.time = time;
+        self.recorded_version = Some(version);
+        self.head_time = time;
         self.anchored_snapshots.clear();
         Ok(())
     }
@@ -544,7 +544,7 @@ impl Engine {
         self.unsynced_bytes += rows_bytes;
         self.space.record_write(rows_bytes);
         self.header.phase = phase;
-        self.write_journal(Vec::new(), SyncMode::IfDue)
+        self.commit_with_journal(Vec::new(), SyncMode::IfDue)
     }
 }
 

@@ -120,7 +120,7 @@ impl DatabaseHandle {
     }
 
     /// Runs `work`. Its error is final: every later call returns it, too.
-    pub(super) fn with<T>(
+    pub(super) fn run_guarded<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
@@ -128,7 +128,7 @@ impl DatabaseHandle {
     }
 
     /// Commits the open transaction, and runs `work`, which must only read. So its error is not final.
-    pub(super) fn read<T>(
+    pub(super) fn commit_and_read<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
     ) -> Result<T, CallError> {
@@ -162,14 +162,14 @@ impl DatabaseHandle {
 
     /// Returns the database's first error, if there was any.
     pub(crate) fn check_failure(&self) -> Result<(), CallError> {
-        self.with(|_| Ok(()))
+        self.run_guarded(|_| Ok(()))
     }
 
     /// Makes all calls durable, so that a snapshot may replace their log entries.
     pub(crate) fn sync(&self) -> Result<(), CallError> {
-        self.with(|engine| {
+        self.run_guarded(|engine| {
             if engine.position.revision().call_count > 0 {
-                engine.has_identifying_snapshot = true;
+                engine.has_nonempty_snapshot = true;
             }
             engine.commit(SyncMode::Force)
         })
@@ -177,11 +177,11 @@ impl DatabaseHandle {
 
     /// Commits the open transaction, stores a chunk, and checks the database and its disk.
     pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
-        self.with(|engine| {
+        self.run_guarded(|engine| {
             let mut round = Round::default();
             // A crash before the first write repeats a recovery, which needs the journal after the previous snapshot.
             if maintenance.is_first_write_durable || !engine.began_with_recovery {
-                engine.checkpoint = maintenance.checkpoint;
+                engine.durable_snapshot_index = maintenance.checkpoint;
             }
             engine.advance_clock(maintenance.now);
             engine.clean_up()?;
@@ -189,7 +189,7 @@ impl DatabaseHandle {
                 engine.continue_transfer(last_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);
-            round.request = engine.request(round.report.gap, maintenance.feature_level);
+            round.request = engine.next_request(round.report.gap, maintenance.feature_level);
             Ok(round)
         })
     }
@@ -197,7 +197,7 @@ impl DatabaseHandle {
     /// Answers a request with a chunk, or with the next fragment of one.
     pub(crate) fn serve(&self, options: ServeOptions, request: &[u8]) -> Result<Bytes, CallError> {
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
-        let plan = self.read(|engine| engine.plan(options, &request))?;
+        let plan = self.commit_and_read(|engine| engine.plan_read(options, &request))?;
         let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
         // A later view may not have the row that cannot be read.
         let chunk = catch_failure(|| plan.read(&request, options.bytes))
@@ -220,7 +220,7 @@ impl DatabaseHandle {
 
     /// Returns the function that hashes the present rows, on any thread.
     pub(crate) fn row_hasher(&self) -> RowHasher {
-        let reader = self.read(|engine| engine.open_reader(DatabaseReader::Audit));
+        let reader = self.commit_and_read(|engine| engine.open_reader(DatabaseReader::Audit));
         let handle = self.clone();
         Box::new(move || {
             let reader = reader?;
@@ -261,7 +261,7 @@ impl Engine {
         // A database that has not been checked may belong to another cluster.
         let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
         if must_sync || !deletions.is_empty() {
-            self.write_journal(deletions, SyncMode::forced_if(must_sync))?;
+            self.commit_with_journal(deletions, SyncMode::forced_if(must_sync))?;
         }
         self.space.reusable_bytes = 0;
         if self.space.must_trim_journal() {
@@ -308,16 +308,16 @@ impl Engine {
             }
             report.gap = self.find_gap(last_index)?;
         }
-        self.position.on_checked(report.gap);
+        self.position.on_gap_checked(report.gap);
         // The node acknowledges entries from now on, so a crash must not take the state away again.
         self.commit(SyncMode::forced_if(self.position.is_usable()))?;
         if self.position.is_usable() {
             self.position.trust();
             self.discard_spool()?;
             self.incoming = IncomingTransfer::default();
-            if self.is_current() {
+            if self.is_at_head() {
                 // Below feature level 6, a copy does not name its version.
-                self.version = self.version.max(Some(self.position.snapshot_version()));
+                self.recorded_version = self.recorded_version.max(Some(self.position.snapshot_version()));
             }
             self.clean_up()?;
         }
@@ -338,13 +338,13 @@ impl Engine {
         report.size = self.header.rows_bytes;
         report.wants_snapshot = self.position.is_usable()
             && self.position.revision().call_count > 0
-            && !self.has_identifying_snapshot;
+            && !self.has_nonempty_snapshot;
         let journal_retention = self.transfer_source.receiver_blocking_trim.map(|node| Retention {
             bytes: self.header.journal_bytes,
             reader: DatabaseReader::Transfer(node),
         });
         let largest_retention =
-            self.readers.oldest().max(journal_retention).filter(|retention| retention.bytes > 0);
+            self.readers.oldest_retention().max(journal_retention).filter(|retention| retention.bytes > 0);
         resources.usage = DatabaseUsage {
             free_bytes: self.space.free_bytes(),
             journal_bytes: self.header.journal_bytes,
@@ -354,7 +354,7 @@ impl Engine {
         };
         resources.is_full = self.space.update_is_full();
         resources.command_limit = self.space.command_limit();
-        resources.window = self.space.window();
+        resources.window = self.space.cost_limit();
         resources.reserve = self.space.reserve;
         resources.dropped = self.readers.unreported_drop.take();
         resources.missing_bytes = self.incoming.missing_bytes;

@@ -21,7 +21,7 @@ pub(super) struct IncomingTransfer {
     /// Disk space that the last chunk lacked.
     pub(super) missing_bytes: Option<u64>,
     /// Bytes of rows that had arrived when the space ran out. The shortage counts until another attempt gets further.
-    pub(super) stopped_at_bytes: u64,
+    pub(super) failed_attempt_bytes: u64,
     /// Ticks until a transfer that ran out of space is retried.
     pub(super) backoff_ticks_left: u32,
     /// Whole length of the last backoff. The next backoff is twice as long.

@@ -28,7 +28,7 @@ impl Stored {
             })?;
             Ok(Some((engine.header.head.call_count, engine.header.head.index, rows)))
         };
-        self.handle.read(read_contents).ok()?
+        self.handle.commit_and_read(read_contents).ok()?
     }
 
     /// Returns whether the node has a whole state of its cluster, and a directory with space for a copy.
@@ -48,7 +48,7 @@ impl Stored {
     #[doc(hidden)]
     #[must_use]
     pub fn follows_log(&self, last_index: LogIndex) -> bool {
-        self.handle.read(|engine| engine.find_gap(last_index)) == Ok(None)
+        self.handle.commit_and_read(|engine| engine.find_gap(last_index)) == Ok(None)
     }
 
     /// Returns the bytes by which the records before the durable snapshot exceed the size of the journal.
@@ -60,7 +60,7 @@ impl Stored {
         if engine.header.journal_bytes <= engine.settings.journal_bytes {
             return Some(0);
         }
-        if engine.is_trimming {
+        if engine.has_hit_trim_limit {
             return None;
         }
         let view = engine.committed_view().ok()?;
@@ -71,7 +71,7 @@ impl Stored {
         // The last committed record always stays.
         while let Some((number, record)) = view.journal(next_record_number).ok()?
             && number < head_call_count
-            && unseal::<Record>(&record)?.end.index <= engine.checkpoint
+            && unseal::<Record>(&record)?.end.index <= engine.durable_snapshot_index
         {
             trimmable_bytes += length_of(&record);
             next_record_number = number + 1;
@@ -85,12 +85,12 @@ impl Stored {
         let tamper = |engine: &mut Engine| {
             engine.database()?.apply(context, command)?;
             engine.commit(SyncMode::IfDue)?;
-            engine.write_journal(Vec::new(), SyncMode::IfDue)
+            engine.commit_with_journal(Vec::new(), SyncMode::IfDue)
         };
-        let is_current = self.handle.lock().is_current();
-        if !is_current {
+        let is_at_head = self.handle.lock().is_at_head();
+        if !is_at_head {
             return false;
         }
-        self.handle.with(tamper).is_ok()
+        self.handle.run_guarded(tamper).is_ok()
     }
 }

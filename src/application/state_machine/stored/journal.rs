@@ -241,21 +241,21 @@ pub(super) fn leads_to_head(
 pub(super) fn calls_after(
     view: &dyn View,
     header: &Header,
-    from: Revision,
+    position: Revision,
 ) -> DatabaseResult<Option<Vec<Call>>> {
     if header.phase != Phase::Complete {
         return Ok(None);
     }
-    if from.call_count >= header.head.call_count {
-        return Ok(if from == header.head { Some(Vec::new()) } else { None });
+    if position.call_count >= header.head.call_count {
+        return Ok(if position == header.head { Some(Vec::new()) } else { None });
     }
-    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, from.call_count)? else {
+    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, position.call_count)? else {
         return Ok(None);
     };
-    let skipped_count = usize::try_from(from.call_count - record_start.call_count)?.min(calls.len());
+    let skipped_count = usize::try_from(position.call_count - record_start.call_count)?.min(calls.len());
     let reached_revision =
         calls.drain(..skipped_count).fold(record_start, |revision, call| revision.after_call(&call));
-    Ok((reached_revision == from).then_some(calls))
+    Ok((reached_revision == position).then_some(calls))
 }
 
 pub(super) fn length_of(bytes: &[u8]) -> u64 {

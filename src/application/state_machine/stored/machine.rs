@@ -57,7 +57,7 @@ impl StateMachine for Stored {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.handle.with(Engine::next_deadline).unwrap_or_default()
+        self.handle.run_guarded(Engine::next_deadline).unwrap_or_default()
     }
 
     fn deadline_reached(&mut self, context: &Context) {
@@ -77,8 +77,8 @@ impl StateMachine for Stored {
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let query_waits = |engine: &mut Engine| Ok(engine.is_current() && engine.database()?.waits(query)?);
-        let is_waiting = self.handle.with(query_waits).unwrap_or(false);
+        let query_waits = |engine: &mut Engine| Ok(engine.is_at_head() && engine.database()?.waits(query)?);
+        let is_waiting = self.handle.run_guarded(query_waits).unwrap_or(false);
         // The empty prefix matches every key.
         is_waiting.then(Bytes::new)
     }
@@ -154,17 +154,17 @@ impl Stored {
 
     /// Makes a call. If its method cannot return an error, the node finds that through the handle.
     fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
-        self.handle.with(|engine| engine.call(Call::new(context, kind)))
+        self.handle.run_guarded(|engine| engine.execute_or_replay(Call::new(context, kind)))
     }
 
     fn prepare_query(&self, context: QueryContext, query: &[u8]) -> Frozen {
         let open_reader = |engine: &mut Engine| {
-            if !engine.is_current() {
+            if !engine.is_at_head() {
                 return Ok(None);
             }
             engine.open_reader(DatabaseReader::Query).map(Some)
         };
-        let reader = self.handle.read(open_reader);
+        let reader = self.handle.commit_and_read(open_reader);
         let query = Bytes::copy_from_slice(query);
         Frozen::fallible(move || {
             let reader = reader?.ok_or_else(|| CallError::new("the database is not at the node's index"))?;

@@ -84,7 +84,7 @@ impl ReplayPosition {
     }
 
     /// Records the result of comparing the database with this position.
-    pub(super) fn on_checked(&mut self, gap: Option<StateGap>) {
+    pub(super) fn on_gap_checked(&mut self, gap: Option<StateGap>) {
         self.is_usable = gap.is_none();
     }
 

@@ -148,9 +148,9 @@ struct Registration {
     /// [`Readers::written_bytes`] when the reader began.
     written_bytes_at_start: u64,
     /// Usable disk space when the reader began.
-    usable_bytes: Option<u64>,
+    usable_bytes_at_start: Option<u64>,
     /// Time of the first round of maintenance since then.
-    first_seen_at: Option<Instant>,
+    first_round_at: Option<Instant>,
 }
 
 impl Registration {
@@ -184,8 +184,8 @@ impl Readers {
             reader: Arc::downgrade(&reader),
             view: lock(&reader.view).as_ref().map(Arc::downgrade).unwrap_or_default(),
             written_bytes_at_start: self.written_bytes,
-            usable_bytes,
-            first_seen_at: None,
+            usable_bytes_at_start: usable_bytes,
+            first_round_at: None,
         });
         reader
     }
@@ -195,7 +195,7 @@ impl Readers {
         let previous_dropped_count = self.dropped_count;
         for registration in core::mem::take(&mut self.registrations) {
             let Some(reader) = registration.reader.upgrade() else { continue };
-            let lost_space_bytes = match (registration.usable_bytes, usable_bytes) {
+            let lost_space_bytes = match (registration.usable_bytes_at_start, usable_bytes) {
                 (Some(initial_bytes), Some(current_bytes)) => initial_bytes.saturating_sub(current_bytes),
                 (None, _) | (_, None) => 0,
             };
@@ -221,7 +221,7 @@ impl Readers {
         for registration in
             self.registrations.iter_mut().filter(|registration| registration.purpose == DatabaseReader::Query)
         {
-            let age = now.saturating_since(*registration.first_seen_at.get_or_insert(now));
+            let age = now.saturating_since(*registration.first_round_at.get_or_insert(now));
             if age >= timeout
                 && let Some(reader) = registration.reader.upgrade()
             {
@@ -238,7 +238,7 @@ impl Readers {
     }
 
     /// Returns what the oldest reader retains.
-    pub(super) fn oldest(&self) -> Option<Retention> {
+    pub(super) fn oldest_retention(&self) -> Option<Retention> {
         let oldest = self.registrations.iter().find(|registration| registration.is_open())?;
         Some(Retention { bytes: self.written_bytes - oldest.written_bytes_at_start, reader: oldest.purpose })
     }

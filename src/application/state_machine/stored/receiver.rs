@@ -25,7 +25,7 @@ const BACKOFF_TICKS_MAX: u32 = 32;
 
 impl Engine {
     /// Returns the request for the next chunk.
-    pub(super) fn request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
+    pub(super) fn next_request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
         let mut needed_call_count = self.position.revision().call_count;
         let receiver_state = match (&self.incoming.spool, &self.header.phase) {
             _ if self.incoming.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
@@ -113,7 +113,7 @@ impl Engine {
         let missing_call_count =
             usize::try_from(self.position.revision().call_count.saturating_sub(start.call_count))?;
         for call in calls.into_iter().take(missing_call_count) {
-            self.append(call)?;
+            self.execute_at_head(call)?;
             let is_synced = self.space.unsynced_bytes == 0;
             if is_synced && self.space.is_exhausted() {
                 break;
@@ -121,7 +121,7 @@ impl Engine {
         }
         self.commit(SyncMode::IfDue)?;
         // The source has found this revision in its journal. An anchor must not record a guessed version.
-        if !self.position.is_trusted() && self.version.is_some() {
+        if !self.position.is_trusted() && self.recorded_version.is_some() {
             self.write_anchor()?;
         }
         Ok(self.header.head != start)
@@ -145,7 +145,7 @@ impl Engine {
             .take_if(|estimate| estimate.revision == chunk.revision && estimate.after_key == chunk.after_key)
         {
             let old_rows = self.measure_old_rows(estimate.old_rows, chunk_bytes);
-            return self.estimate_size(estimate.bytes + chunk_bytes, old_rows, chunk);
+            return self.continue_estimate(estimate.bytes + chunk_bytes, old_rows, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
             // The first chunk releases the space of the old rows.
@@ -165,9 +165,9 @@ impl Engine {
         if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
             let old_rows = self.measure_old_rows(OldRows::default(), chunk_bytes);
-            return self.estimate_size(spooled_bytes, old_rows, chunk);
+            return self.continue_estimate(spooled_bytes, old_rows, chunk);
         }
-        if spooled_bytes >= self.incoming.stopped_at_bytes || chunk.is_last {
+        if spooled_bytes >= self.incoming.failed_attempt_bytes || chunk.is_last {
             self.incoming.missing_bytes = None;
         }
         spool.append_rows(self.space.directory()?, chunk)?;
@@ -226,7 +226,7 @@ impl Engine {
     }
 
     /// Counts a chunk of rows, which have `new_rows_bytes` so far. Returns whether they fit in place of the database.
-    fn estimate_size(
+    fn continue_estimate(
         &mut self,
         new_rows_bytes: u64,
         old_rows: OldRows,
@@ -236,13 +236,14 @@ impl Engine {
         // The pages of a B-tree can be half empty, so the growth counts twice.
         let needed_bytes = new_rows_bytes + new_rows_bytes.saturating_sub(old_rows_bytes);
         // `clean_up` measures the unused pages only on a tight disk, but a large copy can need them on any.
-        let needs_pages =
+        let lacks_space_without_reuse =
             self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
-        if needs_pages && self.space.reusable_bytes == 0 {
+        if lacks_space_without_reuse && self.space.reusable_bytes == 0 {
             self.measure_reusable()?;
         }
-        let is_before_last_stop = new_rows_bytes < self.incoming.stopped_at_bytes && !chunk.is_last;
-        let earlier_shortage = if is_before_last_stop { self.incoming.missing_bytes } else { None };
+        let is_short_of_failed_attempt =
+            new_rows_bytes < self.incoming.failed_attempt_bytes && !chunk.is_last;
+        let earlier_shortage = if is_short_of_failed_attempt { self.incoming.missing_bytes } else { None };
         let fits = self.check_space_or_back_off(
             needed_bytes,
             old_rows_bytes + self.header.journal_bytes + self.space.reusable_bytes,
@@ -250,7 +251,7 @@ impl Engine {
         if fits {
             self.incoming.missing_bytes = earlier_shortage;
         } else {
-            self.incoming.stopped_at_bytes = new_rows_bytes;
+            self.incoming.failed_attempt_bytes = new_rows_bytes;
         }
         self.incoming.in_place_revision = (fits && chunk.is_last).then_some(chunk.revision);
         self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
@@ -280,7 +281,7 @@ impl Engine {
             return Ok(false);
         }
         // The anchor, which has the version after a restart, may be corrupt.
-        self.version.get_or_insert(version);
+        self.recorded_version.get_or_insert(version);
         let phase =
             if chunk.is_last { Phase::Complete } else { Phase::Copying { after_key: chunk.end(), source } };
         self.add_rows(&chunk.rows, phase)?;
@@ -369,7 +370,7 @@ impl Engine {
                 if !self.install_file(revision)? {
                     return Ok(false);
                 }
-                self.version = Some(version);
+                self.recorded_version = Some(version);
                 self.write_anchor()?;
             }
             (Verification::Intact, SpoolContent::Rows(_)) => {
@@ -435,7 +436,7 @@ impl Engine {
             && spool.revision == self.header.head
         {
             // The process ended right after it had installed the file.
-            self.version = Some(spool.version);
+            self.recorded_version = Some(spool.version);
             self.write_anchor()?;
         }
         self.discard_spool()

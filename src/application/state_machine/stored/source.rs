@@ -52,7 +52,7 @@ pub(super) enum ReadPlan {
 
 impl Engine {
     /// Decides what a node gets, and keeps that for it. There must be no open transaction.
-    pub(super) fn plan(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
+    pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
         let known_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
@@ -66,7 +66,7 @@ impl Engine {
         }
         let plan = match &receiver.fragmented_chunk {
             Some(cached) => ReadPlan::Cached(cached.whole.clone()),
-            None => self.plan_next(&mut receiver, options, request)?,
+            None => self.plan_next_chunk(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
             self.transfer_source.receivers.insert(options.to, receiver);
@@ -74,7 +74,7 @@ impl Engine {
         Ok(plan)
     }
 
-    fn plan_next(
+    fn plan_next_chunk(
         &mut self,
         receiver: &mut Receiver,
         options: ServeOptions,
@@ -99,15 +99,15 @@ impl Engine {
             }
         }
         // Equal revisions have equal rows, so this node can continue a copy that another one has begun.
-        let continues_head =
+        let is_copying_head =
             matches!(request.receiver_state, ReceiverState::Rows(revision, _) if revision == head);
-        if continues_head && receiver.copy.as_ref().is_some_and(|copy| copy.reader.revision != head) {
+        if is_copying_head && receiver.copy.as_ref().is_some_and(|copy| copy.reader.revision != head) {
             receiver.copy = None;
         }
-        let is_head_useful = continues_head || head.call_count >= request.needed_call_count;
+        let can_head_serve_request = is_copying_head || head.call_count >= request.needed_call_count;
         let copy = match receiver.copy.take() {
             Some(copy) => copy,
-            None if !self.transfer_source.can_begin_copy() || !is_head_useful => {
+            None if !self.transfer_source.can_begin_copy() || !can_head_serve_request => {
                 return Ok(ReadPlan::Nothing);
             }
             None => OutgoingCopy {

@@ -55,7 +55,7 @@ pub(super) struct Space {
     pub(super) is_full: bool,
     space_budget: SpaceBudget,
     /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
-    uncharged_bytes: u64,
+    pending_cost_bytes: u64,
 }
 
 impl Space {
@@ -69,7 +69,7 @@ impl Space {
             unsynced_bytes: 0,
             is_full: false,
             space_budget: SpaceBudget::default(),
-            uncharged_bytes: 0,
+            pending_cost_bytes: 0,
         }
     }
 
@@ -99,8 +99,8 @@ impl Space {
             .saturating_add(disk_cost(command_bytes, self.reserve))
             .min(unsynced_bytes_max);
         if self.is_full {
-            self.uncharged_bytes = self
-                .uncharged_bytes
+            self.pending_cost_bytes = self
+                .pending_cost_bytes
                 .saturating_add(disk_cost(command_bytes, self.reserve))
                 .min(self.reserve / 4);
         }
@@ -136,7 +136,7 @@ impl Space {
     ///
     /// An engine with a write-ahead log needs as much again for the checkpoint that the reader has held back.
     /// No reader may take the last quarter of the reserve, without which released pages do not count as space.
-    pub(super) fn reader_allowance(&self) -> u64 {
+    pub(super) fn lost_space_allowance(&self) -> u64 {
         let Some(usable_bytes) = self.usable_bytes() else { return u64::MAX };
         let quarter_reserve = self.reserve / 4;
         usable_bytes
@@ -163,7 +163,7 @@ impl Space {
         self.is_full = self.free_bytes.is_some() && self.headroom() <= hysteresis_bytes;
         if !self.is_full {
             self.space_budget.used = 0;
-            self.uncharged_bytes = 0;
+            self.pending_cost_bytes = 0;
         }
         self.update_budget();
         self.is_full
@@ -172,9 +172,9 @@ impl Space {
     /// Charges the space that commands have taken since the last measurement to the budget, and credits what was freed.
     fn update_budget(&mut self) {
         let left_bytes = self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve / 8);
-        let charged_bytes = self.space_budget.left.saturating_sub(left_bytes).min(self.uncharged_bytes);
+        let charged_bytes = self.space_budget.left.saturating_sub(left_bytes).min(self.pending_cost_bytes);
         let freed_bytes = left_bytes.saturating_sub(self.space_budget.left);
-        self.uncharged_bytes -= charged_bytes;
+        self.pending_cost_bytes -= charged_bytes;
         self.space_budget = SpaceBudget {
             left: left_bytes,
             used: (self.space_budget.used + charged_bytes).saturating_sub(freed_bytes),
@@ -195,10 +195,10 @@ impl Space {
     }
 
     /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
-    pub(super) fn window(&self) -> Option<u64> {
+    pub(super) fn cost_limit(&self) -> Option<u64> {
         let half_of_headroom = self.headroom().saturating_sub(self.unsynced_bytes) / 2;
-        let window = half_of_headroom.max(self.reserve / 16).max(1);
-        self.free_bytes.is_some().then_some(window)
+        let cost_limit = half_of_headroom.max(self.reserve / 16).max(1);
+        self.free_bytes.is_some().then_some(cost_limit)
     }
 
     /// Returns the usable bytes beyond the reserve.

@@ -43,7 +43,7 @@ impl Engine {
 impl DatabaseHandle {
     /// Returns why a stopped node whose log ends at `last_index` could not continue alone. It first installs a copy that has arrived.
     pub(crate) fn find_survivor_gap(&self, last_index: LogIndex) -> Result<Option<StateGap>, CallError> {
-        self.with(|engine| {
+        self.run_guarded(|engine| {
             if engine.find_gap(last_index)?.is_none() {
                 return Ok(None);
             }
@@ -62,15 +62,15 @@ impl DatabaseHandle {
         resume_index: LogIndex,
     ) -> Result<Option<StateGap>, CallError> {
         // The database has the calls of this recovery already if an earlier start was interrupted.
-        let is_repeated = self.lock().header.head.index == resume_index;
-        let gap = self.find_survivor_gap(if is_repeated { resume_index } else { last_index })?;
-        self.with(|engine| {
+        let is_repeated_recovery = self.lock().header.head.index == resume_index;
+        let gap = self.find_survivor_gap(if is_repeated_recovery { resume_index } else { last_index })?;
+        self.run_guarded(|engine| {
             engine.began_with_recovery = true;
             if engine.has_fallback_state() {
                 let log_gap = engine.find_gap(resume_index)?;
                 engine.position.allow_skipping(log_gap);
             }
-            engine.position.on_checked(gap);
+            engine.position.on_gap_checked(gap);
             Ok(gap)
         })
     }
@@ -82,13 +82,13 @@ impl DatabaseHandle {
 
     /// Returns the cluster time at which the rows were last changed, or zero if that is unknown.
     pub(crate) fn time(&self) -> Duration {
-        self.lock().time
+        self.lock().head_time
     }
 
     /// Continues with the rows as they are, and raises them to the version of `context`. Returns the index of their last call,
     /// unless the log has led to them.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
-        self.with(|engine| {
+        self.run_guarded(|engine| {
             let on_mismatch = engine.position.stop_skipping();
             let rows_revision = engine.revision_before(context.index)?;
             let has_log_led_to_rows = match on_mismatch {
@@ -102,7 +102,7 @@ impl DatabaseHandle {
             engine.position.adopt(rows_revision);
             let was_raised = engine.next_journaled_call()?.is_some_and(|next| next.kind == CallKind::Raise);
             if was_raised || engine.head_version() < context.version {
-                engine.call(Call::new(context, CallKind::Raise))?;
+                engine.execute_or_replay(Call::new(context, CallKind::Raise))?;
             }
             Ok(Some(rows_revision.index))
         })

@@ -224,7 +224,10 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
     let bytes = Bytes::from(seal(&Chunk::File(chunk)));
     let message = seal(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     let receiver = after(1..=1, &[b"first"]);
-    assert_eq!(receiver.handle.with(|engine| engine.receive(NodeId::new(1).unwrap(), &message)), Ok(false));
+    assert_eq!(
+        receiver.handle.run_guarded(|engine| engine.receive(NodeId::new(1).unwrap(), &message)),
+        Ok(false)
+    );
 }
 
 #[test]
@@ -302,7 +305,9 @@ fn backup_fails_at_a_corrupt_record_only_if_that_may_follow_the_snapshot() {
     let (stored, _) = with_records();
     stored
         .handle
-        .with(|engine| engine.write_journal(vec![(3, Some(b"corrupt".to_vec()))], SyncMode::Force))
+        .run_guarded(|engine| {
+            engine.commit_with_journal(vec![(3, Some(b"corrupt".to_vec()))], SyncMode::Force)
+        })
         .unwrap();
     assert!(stored.handle.archive_after(LogIndex::new(3)).is_err());
     assert!(stored.handle.archive_after(LogIndex::new(5)).is_ok());
@@ -347,9 +352,11 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     stored.restore(&snapshot).unwrap();
     stored
         .handle
-        .with(|engine| engine.write_journal(vec![(4, Some(b"corrupt".to_vec()))], SyncMode::Force))
+        .run_guarded(|engine| {
+            engine.commit_with_journal(vec![(4, Some(b"corrupt".to_vec()))], SyncMode::Force)
+        })
         .unwrap();
-    stored.handle.with(Engine::load).unwrap();
+    stored.handle.run_guarded(Engine::load).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
 }
 
@@ -359,7 +366,7 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         let (source, snapshot) = with_records();
         let (mut receiver, _) = with_records();
         receiver.restore(&snapshot).unwrap();
-        receiver.handle.lock().version = version;
+        receiver.handle.lock().recorded_version = version;
         let to = NodeId::new(1).unwrap();
         let checks = Some(LogIndex::new(2));
         let maintain = |chunk| {
@@ -405,7 +412,7 @@ fn one_row(after: Option<&'static str>, is_last: bool) -> RowsChunk {
 fn empty_database_cannot_be_a_survivor_even_with_an_anchor() {
     let stored = after(1..=1, &[]);
     stored.handle.lock().move_to_snapshot(LATER, 1);
-    stored.handle.with(Engine::write_anchor).unwrap();
+    stored.handle.run_guarded(Engine::write_anchor).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LATER.index), Ok(Some(StateGap::Empty)));
 }
 
@@ -441,9 +448,9 @@ fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
         let mut engine = stored.handle.lock();
         assert!(receive(&mut engine, &chunk));
         while engine.install_next_chunk().unwrap() {}
-        engine.time = Duration::ZERO;
+        engine.head_time = Duration::ZERO;
         engine.load().unwrap();
-        assert_eq!(engine.time, time);
+        assert_eq!(engine.head_time, time);
     }
 }
 
@@ -481,7 +488,10 @@ fn space_with_free(mib: u64) -> space::Space {
 
 #[test]
 fn readers_leave_the_last_quarter_of_the_reserve() {
-    assert_eq!([200, 64, 20, 16].map(|mib| space_with_free(mib).reader_allowance() >> 20), [72, 16, 4, 0]);
+    assert_eq!(
+        [200, 64, 20, 16].map(|mib| space_with_free(mib).lost_space_allowance() >> 20),
+        [72, 16, 4, 0]
+    );
 }
 
 #[test]
@@ -496,7 +506,7 @@ fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
         let stored = behind();
         let mut engine = stored.handle.lock();
         engine.incoming.missing_bytes = Some(1);
-        engine.incoming.stopped_at_bytes = 1000;
+        engine.incoming.failed_attempt_bytes = 1000;
         assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
         assert_eq!(engine.incoming.missing_bytes, missing_bytes);
     }
@@ -549,7 +559,11 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
         engine.resume_spool().unwrap();
         assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
         assert_eq!(engine.space.directory().unwrap().length(COPY_FILE).unwrap().is_some(), is_resumed);
-        assert_eq!((engine.is_anchored(), engine.version), (is_anchored, Some(1)), "nothing was installed");
+        assert_eq!(
+            (engine.is_anchored(), engine.recorded_version),
+            (is_anchored, Some(1)),
+            "nothing was installed"
+        );
     }
 }
 
@@ -562,7 +576,10 @@ fn offers_rows(
 ) -> bool {
     let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
     let request = Request { receiver_state, needed_call_count, lowest_version: 1, offset: 0, method: None };
-    matches!(source.handle.read(|engine| engine.plan(options, &request)).unwrap(), ReadPlan::Rows { .. })
+    matches!(
+        source.handle.commit_and_read(|engine| engine.plan_read(options, &request)).unwrap(),
+        ReadPlan::Rows { .. }
+    )
 }
 
 #[test]
@@ -588,7 +605,7 @@ fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
 fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
     let source = behind();
     let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
-    let request = after(1..=1, &[]).handle.lock().request(Some(StateGap::Empty), 1);
+    let request = after(1..=1, &[]).handle.lock().next_request(Some(StateGap::Empty), 1);
     source.handle.serve(options, &request).unwrap();
     assert!(source.handle.lock().transfer_source.receivers.is_empty());
 }
@@ -621,7 +638,7 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     for key in [b"a", b"b", b"c"] {
         engine.database().unwrap().insert(key, &[1; 999]).unwrap();
     }
-    engine.write_journal(Vec::new(), SyncMode::IfDue).unwrap();
+    engine.commit_with_journal(Vec::new(), SyncMode::IfDue).unwrap();
     engine.space.directory = Some(Disk::with_free(0));
     let chunk = |after, key: &'static str, is_last| {
         let rows = vec![(Bytes::from(key), Bytes::from(vec![1_u8; 400]))];
@@ -685,6 +702,6 @@ fn failed_database_does_not_count_as_a_kept_state() {
     let stored = behind();
     stored.handle.lock().position.trust();
     assert!(stored.can_keep_state());
-    stored.handle.with(|_| Err::<(), _>("the sync has failed".into())).unwrap_err();
+    stored.handle.run_guarded(|_| Err::<(), _>("the sync has failed".into())).unwrap_err();
     assert!(!stored.can_keep_state());
 }
