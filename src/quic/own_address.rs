@@ -34,11 +34,11 @@ fn join_addresses(addresses: &BTreeSet<IpAddr>) -> String {
 
 /// Returns the address at which the peers reach a socket on the wildcard `bind`. This blocks for DNS lookups.
 ///
-/// `members` are the addresses in the node's cluster, if it has one.
+/// `member_addresses` are the addresses in the node's cluster, if it has one.
 pub(crate) fn derive<'a>(
     bind: SocketAddr,
     peers: impl IntoIterator<Item = &'a PeerName>,
-    members: &[SocketAddr],
+    member_addresses: &[SocketAddr],
 ) -> Result<SocketAddr, NoOwnAddress> {
     let accepts_family_of = |ip: &IpAddr| bind.is_ipv6() || ip.is_ipv4();
     let sources_to = |peer: &PeerName| {
@@ -61,10 +61,10 @@ pub(crate) fn derive<'a>(
         }
     }
     let host = HostAddresses {
-        routes: peers.into_iter().map(sources_to).collect(),
+        sources_by_peer: peers.into_iter().map(sources_to).collect(),
         up_ips,
         down_ips,
-        member_ips: members
+        member_ips: member_addresses
             .iter()
             .filter(|member| member.port() == bind.port())
             .map(SocketAddr::ip)
@@ -100,7 +100,7 @@ fn source_to(peer: SocketAddr) -> Option<IpAddr> {
 /// What a host knows about its addresses.
 struct HostAddresses {
     /// For each peer, the source addresses of the routes to it, or `None` if its name does not resolve.
-    routes: Vec<Option<BTreeSet<IpAddr>>>,
+    sources_by_peer: Vec<Option<BTreeSet<IpAddr>>>,
     /// The addresses of the interfaces that are up.
     up_ips: BTreeSet<IpAddr>,
     /// The addresses of the interfaces that are down.
@@ -119,12 +119,13 @@ impl HostAddresses {
         {
             return Err(NoOwnAddress::Down(*down_ip));
         }
-        let usable_routes: Vec<_> = self
-            .resolved_routes()
+        let usable_sources_by_peer: Vec<_> = self
+            .sources_of_resolved_peers()
             .map(|sources| self.usable(sources))
             .filter(|sources| !sources.is_empty())
             .collect();
-        let Some(common_sources) = usable_routes.iter().cloned().reduce(|common, sources| &common & &sources)
+        let Some(common_sources) =
+            usable_sources_by_peer.iter().cloned().reduce(|common, sources| &common & &sources)
         else {
             return match ip_known_to_cluster {
                 Some(known_ip) => Ok(known_ip),
@@ -133,11 +134,12 @@ impl HostAddresses {
         };
         let routed_ip = sole_address(&common_sources);
         let Some(known_ip) = ip_known_to_cluster else {
-            return routed_ip
-                .ok_or_else(|| NoOwnAddress::SeveralRoutes(usable_routes.into_iter().flatten().collect()));
+            return routed_ip.ok_or_else(|| {
+                NoOwnAddress::SeveralRoutes(usable_sources_by_peer.into_iter().flatten().collect())
+            });
         };
         // The routes to all peers come first, so that a restart corrects an address that was derived while the network came up.
-        let has_all_routes = usable_routes.len() == self.routes.len();
+        let has_all_routes = usable_sources_by_peer.len() == self.sources_by_peer.len();
         if has_all_routes
             && !common_sources.contains(&known_ip)
             && let Some(routed_ip) = routed_ip
@@ -149,7 +151,7 @@ impl HostAddresses {
 
     /// Chooses among the usable addresses of this host, when neither a route nor the cluster points to one.
     fn choose_without_routes(&self, own_ips: &BTreeSet<IpAddr>) -> Result<IpAddr, NoOwnAddress> {
-        if self.resolved_routes().any(BTreeSet::is_empty) {
+        if self.sources_of_resolved_peers().any(BTreeSet::is_empty) {
             return Err(NoOwnAddress::NoRoute);
         }
         if self.member_ips.len() > 1 {
@@ -159,7 +161,7 @@ impl HostAddresses {
             return Err(NoOwnAddress::NoInterface);
         }
         let mut candidates = own_ips.clone();
-        let has_peers = !self.routes.is_empty();
+        let has_peers = !self.sources_by_peer.is_empty();
         if has_peers {
             // The names of the peers may fail to resolve because the link to them is down.
             candidates.extend(self.usable(&self.down_ips));
@@ -171,8 +173,8 @@ impl HostAddresses {
     }
 
     /// Iterates over the source addresses for each peer whose name resolves.
-    fn resolved_routes(&self) -> impl Iterator<Item = &BTreeSet<IpAddr>> {
-        self.routes.iter().flatten()
+    fn sources_of_resolved_peers(&self) -> impl Iterator<Item = &BTreeSet<IpAddr>> {
+        self.sources_by_peer.iter().flatten()
     }
 
     /// Returns those of `ips` that the peers could dial.
@@ -188,7 +190,8 @@ impl HostAddresses {
     /// Checks whether there are peers, and the loopback interface reaches each of them.
     fn are_all_peers_local(&self) -> bool {
         let is_local = |sources: &BTreeSet<IpAddr>| sources.iter().any(IpAddr::is_loopback);
-        !self.routes.is_empty() && self.routes.iter().all(|route| route.as_ref().is_some_and(is_local))
+        !self.sources_by_peer.is_empty()
+            && self.sources_by_peer.iter().all(|route| route.as_ref().is_some_and(is_local))
     }
 }
 
@@ -211,7 +214,12 @@ mod tests {
     fn choose(routes: &[&str], interfaces: &str, members: &str) -> Option<String> {
         let routes = routes.iter().map(|sources| (*sources != "?").then(|| set(sources))).collect();
         let (up, down) = interfaces.split_once('/').unwrap_or((interfaces, ""));
-        let host = HostAddresses { routes, up_ips: set(up), down_ips: set(down), member_ips: set(members) };
+        let host = HostAddresses {
+            sources_by_peer: routes,
+            up_ips: set(up),
+            down_ips: set(down),
+            member_ips: set(members),
+        };
         host.choose().ok().map(|ip| ip.to_string())
     }
 

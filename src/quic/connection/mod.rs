@@ -78,7 +78,7 @@ pub(super) async fn wait_until_accepted(connection: Connection) -> Result<Connec
 }
 
 /// Returns the certificates of the peer, of which there is at least one.
-fn chain_of(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+fn peer_chain(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let peer_identity = connection.peer_identity().ok_or(IdentityError::Missing)?;
     match peer_identity.downcast::<Vec<CertificateDer<'static>>>() {
         Ok(chain) if !chain.is_empty() => Ok(*chain),
@@ -88,7 +88,7 @@ fn chain_of(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, Ide
 
 /// Reads the identity from the peer's certificate, and checks that it belongs to `cluster`.
 pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
-    let identity = Identity::of(&chain_of(connection)?[0])?;
+    let identity = Identity::of(&peer_chain(connection)?[0])?;
     if identity.cluster != *cluster {
         let ours = cluster.to_string();
         let theirs = identity.to_string();

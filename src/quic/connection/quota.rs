@@ -141,12 +141,12 @@ struct PendingReservation<'a> {
     holder: QuotaKey,
     amount: usize,
     grant_receiver: oneshot::Receiver<()>,
-    is_complete: bool,
+    was_received: bool,
 }
 
 impl Drop for PendingReservation<'_> {
     fn drop(&mut self) {
-        if self.is_complete {
+        if self.was_received {
             return;
         }
         let mut usage = lock(&self.quota.usage);
@@ -197,11 +197,11 @@ impl Reservation {
                 holder,
                 amount: extra_amount,
                 grant_receiver,
-                is_complete: false,
+                was_received: false,
             }
         };
         let _ = (&mut pending.grant_receiver).await;
-        pending.is_complete = true;
+        pending.was_received = true;
         drop(pending);
         self.amount += extra_amount;
     }

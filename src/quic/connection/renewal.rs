@@ -43,7 +43,7 @@ const REREAD_DELAY: Duration = Duration::from_millis(100);
 struct WatchedFiles {
     files: CredentialFiles,
     /// The credentials that are in use.
-    current: Credentials,
+    current_credentials: Credentials,
     /// Time at which the last complete reading began.
     read_at: Instant,
 }
@@ -173,8 +173,11 @@ impl CertificateReloader {
     /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
     /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
-        let watched_files =
-            Arc::new(AsyncMutex::new(WatchedFiles { files, current, read_at: Instant::now() }));
+        let watched_files = Arc::new(AsyncMutex::new(WatchedFiles {
+            files,
+            current_credentials: current,
+            read_at: Instant::now(),
+        }));
         *lock(&self.watched_files) = Arc::downgrade(&watched_files);
         loop {
             sleep(interval).await;
@@ -220,10 +223,10 @@ impl CertificateReloader {
     async fn load(&self, watched_files: &mut WatchedFiles) -> Result<(), RenewalError> {
         let Some(read_result) = read_on_thread(watched_files.files.clone()).await else { return Ok(()) };
         let credentials = read_result?;
-        if credentials != watched_files.current {
+        if credentials != watched_files.current_credentials {
             self.renew(&credentials)?;
             tracing::info!("the certificates were renewed");
-            watched_files.current = credentials;
+            watched_files.current_credentials = credentials;
         }
         Ok(())
     }

@@ -15,8 +15,8 @@ use rustls::time_provider::TimeProvider;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::chain_of;
 use super::close_reason::CloseReason;
+use super::peer_chain;
 use crate::application::access::{Denial, Policy, Sender};
 use crate::base::primitives::lock;
 use crate::node::Caller;
@@ -83,7 +83,7 @@ impl Trust {
         self: &Arc<Trust>,
         connection: &Connection,
     ) -> Result<TrustedPeer, CloseReason> {
-        let chain = chain_of(connection)?;
+        let chain = peer_chain(connection)?;
         let (_, sender) = holder_of(&chain[0])?;
         let authorities = Arc::clone(&lock(&self.state).authorities);
         let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
@@ -97,7 +97,7 @@ impl Trust {
 
 /// Returns the name and the ID in the certificate of a peer, whether it is trusted or not.
 pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
-    let chain = chain_of(connection).ok()?;
+    let chain = peer_chain(connection).ok()?;
     let (_, sender) = holder_of(&chain[0]).ok()?;
     Some(sender)
 }

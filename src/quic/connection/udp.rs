@@ -22,7 +22,7 @@ pub(super) struct TokioUdpSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// While the send buffer is full, a duplicate of the socket that is registered for writing.
-    write_watcher: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
+    writable_duplicate: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
 }
 
 impl TokioUdpSocket {
@@ -31,15 +31,15 @@ impl TokioUdpSocket {
         Ok(TokioUdpSocket {
             socket: register(socket, Interest::READABLE)?,
             state,
-            write_watcher: Mutex::default(),
+            writable_duplicate: Mutex::default(),
         })
     }
 
     /// Makes the senders wait until the send buffer has room.
     fn pause_senders(&self) -> io::Result<()> {
-        let mut write_watcher = lock(&self.write_watcher);
-        if write_watcher.is_none() {
-            *write_watcher =
+        let mut writable_duplicate = lock(&self.writable_duplicate);
+        if writable_duplicate.is_none() {
+            *writable_duplicate =
                 Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
         }
         Ok(())
@@ -121,7 +121,7 @@ impl UdpPoller for Poller {
         let wait = match writable_wait {
             Some(wait) => wait,
             None => {
-                let Some(socket_duplicate) = lock(&udp.write_watcher).clone() else {
+                let Some(socket_duplicate) = lock(&udp.writable_duplicate).clone() else {
                     return Poll::Ready(Ok(()));
                 };
                 writable_wait
@@ -131,7 +131,7 @@ impl UdpPoller for Poller {
         let result = ready!(wait.as_mut().poll(context));
         // Other connections that wait hold the duplicate themselves.
         *writable_wait = None;
-        *lock(&udp.write_watcher) = None;
+        *lock(&udp.writable_duplicate) = None;
         Poll::Ready(result)
     }
 }
@@ -183,6 +183,6 @@ mod tests {
         for poller in &mut pollers {
             poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         }
-        assert!(lock(&udp.write_watcher).is_none());
+        assert!(lock(&udp.writable_duplicate).is_none());
     }
 }

@@ -1,7 +1,7 @@
 //! Driver of a standalone SWIM member. It is a loop: receive, handle, drain, act, sleep.
 //!
 //! The driver is to [`Swim`] what the [node driver](crate::driver) is to a node, without a disk. No other code accesses
-//! the state machine. The application sends it a [`Command`], and other members an [`Incoming`].
+//! the state machine. The application sends it a [`Command`], and other members an [`GossipInput`].
 
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
-use super::{Gossip, Incoming, PendingAnswers};
+use super::{Gossip, GossipInput, PendingAnswers};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine as _;
 use crate::base::time::Instant;
@@ -50,14 +50,14 @@ pub(in crate::quic) fn start(
     swim: Swim,
     clock: Box<dyn Clock + Send>,
     gossip: Gossip,
-    incoming_receiver: mpsc::Receiver<Incoming>,
+    input_receiver: mpsc::Receiver<GossipInput>,
     events: broadcast::Sender<Event>,
 ) -> Controls {
     let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
     let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
     let driver = Driver { swim, clock, gossip, events: events.clone(), lifecycle_sender, pending_answers };
-    let task = tokio::spawn(driver.run(command_receiver, incoming_receiver));
+    let task = tokio::spawn(driver.run(command_receiver, input_receiver));
     Controls { commands, events, lifecycle, task }
 }
 
@@ -72,7 +72,11 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut incoming: mpsc::Receiver<Incoming>) {
+    async fn run(
+        mut self,
+        mut commands: mpsc::Receiver<Command>,
+        mut input_receiver: mpsc::Receiver<GossipInput>,
+    ) {
         let mut next_wall_reading_at = TokioInstant::now() + WALL_CLOCK_INTERVAL;
         loop {
             self.drain();
@@ -95,16 +99,16 @@ impl Driver {
                     Some(command) => self.handle_command(command),
                     None => return,
                 },
-                Some(message) = incoming.recv() => {
-                    self.handle_incoming(message);
+                Some(input) = input_receiver.recv() => {
+                    self.handle_input(input);
                     for _ in 0..BATCH_MAX {
                         // Stop at the next timer: if it fired late, the member would assume that its process had been
                         // paused.
                         if self.swim.deadline().is_some_and(|deadline| deadline <= self.clock.now()) {
                             break;
                         }
-                        let Ok(message) = incoming.try_recv() else { break };
-                        self.handle_incoming(message);
+                        let Ok(input) = input_receiver.try_recv() else { break };
+                        self.handle_input(input);
                     }
                 }
                 () = sleep_until(wake_at) => {}
@@ -124,8 +128,8 @@ impl Driver {
         self.clock.now()
     }
 
-    fn handle_incoming(&mut self, incoming: Incoming) {
-        let input = self.pending_answers.register_input(incoming);
+    fn handle_input(&mut self, gossip_input: GossipInput) {
+        let input = self.pending_answers.convert_input(gossip_input);
         self.swim.handle(self.now(), input);
     }
 
@@ -148,7 +152,7 @@ impl Driver {
                 output @ (Output::Datagram { .. }
                 | Output::Ask { .. }
                 | Output::Answer { .. }
-                | Output::Resolve(_)) => self.gossip.act(output, &mut self.pending_answers),
+                | Output::Resolve(_)) => self.gossip.handle_output(output, &mut self.pending_answers),
             }
         }
         let lifecycle = self.swim.lifecycle();

@@ -9,7 +9,7 @@ use quinn::AsyncUdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::{Gossip, Incoming, PendingAnswers};
+use super::{Gossip, GossipInput, PendingAnswers};
 use crate::application::access::Policy;
 use crate::base::id::{ClusterName, NodeId};
 use crate::base::primitives::lock;
@@ -54,8 +54,8 @@ impl NodeGossip {
     }
 
     /// Carries out an output of the node.
-    pub(in crate::quic) fn act(&self, output: Output) {
-        self.gossip.act(output, &mut lock(&self.pending_answers));
+    pub(in crate::quic) fn handle_output(&self, output: Output) {
+        self.gossip.handle_output(output, &mut lock(&self.pending_answers));
     }
 
     pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
@@ -86,11 +86,11 @@ impl Drop for NodeGossip {
 
 async fn forward_inputs(
     node: Handle,
-    mut incoming_receiver: mpsc::Receiver<Incoming>,
+    mut incoming_receiver: mpsc::Receiver<GossipInput>,
     pending_answers: Arc<Mutex<PendingAnswers>>,
 ) {
     while let Some(incoming) = incoming_receiver.recv().await {
-        let input = lock(&pending_answers).register_input(incoming);
+        let input = lock(&pending_answers).convert_input(incoming);
         node.input(Input::Gossip(input)).await;
     }
 }

@@ -14,12 +14,12 @@ pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
     listen_address: Option<SocketAddr>,
     /// Address of the last known peer. A peer on this host counts only while no other is known.
-    peer: Mutex<Option<SocketAddr>>,
+    last_peer: Mutex<Option<SocketAddr>>,
 }
 
 impl LocalAddress {
     pub(super) fn new(listen_address: Option<SocketAddr>) -> LocalAddress {
-        LocalAddress { listen_address, peer: Mutex::default() }
+        LocalAddress { listen_address, last_peer: Mutex::default() }
     }
 
     /// Checks whether this member listens on exactly this address.
@@ -53,7 +53,7 @@ impl LocalAddress {
         let ip = address.ip().to_canonical();
         let is_this_member = ip.is_loopback() && address.port() == listen_address.port();
         let has_usable_family = listen_address.is_ipv6() || ip.is_ipv4();
-        let mut peer = lock(&self.peer);
+        let mut peer = lock(&self.last_peer);
         let would_replace_remote = ip.is_loopback() && peer.is_some_and(|peer| !peer.ip().is_loopback());
         if has_usable_family && !is_this_member && !would_replace_remote {
             *peer = Some(SocketAddr::new(ip, address.port()));
@@ -66,7 +66,7 @@ impl LocalAddress {
         if !listen_address.ip().is_unspecified() {
             return Some(listen_address);
         }
-        let peer = (*lock(&self.peer))?;
+        let peer = (*lock(&self.last_peer))?;
         let ip = source_towards(peer).ok()?;
         Some(SocketAddr::new(ip, listen_address.port()))
     }
@@ -139,6 +139,6 @@ mod tests {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
         local.record_peer(address("192.0.2.1:7946"));
         local.record_peer(address("127.0.0.1:7947"));
-        assert_eq!(*lock(&local.peer), Some(address("192.0.2.1:7946")));
+        assert_eq!(*lock(&local.last_peer), Some(address("192.0.2.1:7946")));
     }
 }

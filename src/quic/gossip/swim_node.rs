@@ -271,7 +271,7 @@ impl SwimNode {
         if address.is_ipv6() != listening.is_ipv6() && !is_dual_stack {
             return Err(SwimNodeError::Family { advertised: address, listening });
         }
-        let (id, cluster, credentials) = identify(config, &environment)?;
+        let (id, cluster, credentials) = resolve_identity(config, &environment)?;
         let resumed_sessions = Arc::default();
         let role = EndpointRole::Gossip { resumed_sessions: Arc::clone(&resumed_sessions) };
         let (endpoint, reloadable) = endpoint::open(&environment, &credentials, &role)?;
@@ -279,14 +279,14 @@ impl SwimNode {
         reloader.add(reloadable);
         let boot_id =
             u32::try_from(environment.entropy.stream("swim boot", 0).draw() >> 32).expect("half of 64 bits");
-        let (incoming_sender, incoming_receiver) = mpsc::channel(INPUTS_MAX);
+        let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
         let swim_config = build_config(config, id, cluster.clone(), address, boot_id)?;
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(swim_config, start, clock.now())?;
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, id, incoming_sender, Some(events.clone()));
-        let controls = driver::start(swim, clock, gossip.clone(), incoming_receiver, events);
+        let gossip = Gossip::start(endpoint, cluster, id, input_sender, Some(events.clone()));
+        let controls = driver::start(swim, clock, gossip.clone(), input_receiver, events);
         Ok(SwimNode { id, address, controls, resumed_sessions, gossip, reloader, _port: port })
     }
 
@@ -386,8 +386,8 @@ impl SwimNode {
     /// Returns [`SwimNodeError::Stopped`] if the member had already stopped.
     pub async fn leave(mut self) -> Result<(), SwimNodeError> {
         self.controls.commands.send(Command::Leave).await.map_err(|_| SwimNodeError::Stopped)?;
-        let has_left = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
-        if timeout(LEAVE_TIMEOUT, has_left).await.is_err() {
+        let departure = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
+        if timeout(LEAVE_TIMEOUT, departure).await.is_err() {
             tracing::warn!("no member acknowledged this member's departure within {LEAVE_TIMEOUT:?}");
         }
         self.gossip.close();
@@ -399,9 +399,9 @@ impl SwimNode {
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, SwimNodeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, reply_receiver) = oneshot::channel();
         self.controls.commands.send(command(reply)).await.map_err(|_| SwimNodeError::Stopped)?;
-        answer.await.map_err(|_| SwimNodeError::Stopped)
+        reply_receiver.await.map_err(|_| SwimNodeError::Stopped)
     }
 }
 
@@ -423,7 +423,7 @@ impl core::fmt::Debug for SwimNode {
 }
 
 /// Determines the identity of this member: from its certificate, or from one that is issued here.
-fn identify(
+fn resolve_identity(
     config: &SwimConfig,
     environment: &Environment,
 ) -> Result<(NodeId, ClusterName, Credentials), SwimNodeError> {
@@ -453,32 +453,32 @@ fn effective_timing(config: &SwimConfig) -> Timing {
         0 => config.timing.suspicion_min,
         millis => Some(Duration::from_millis(millis)),
     };
-    let configured = Timing { suspicion_min, ..config.timing };
+    let configured_timing = Timing { suspicion_min, ..config.timing };
     let with_period = |period: Duration| Timing {
         period,
-        probe_timeout: configured.probe_timeout.min(period / 2),
-        ..configured
+        probe_timeout: configured_timing.probe_timeout.min(period / 2),
+        ..configured_timing
     };
     let period = Duration::from_millis(config.protocol_period_ms);
     let has_default_period = period == Timing::LAN.period;
     // With the default of `protocol_period_ms`, the period of `config.timing` applies if that makes a valid timing.
-    let timing = if has_default_period && configured.validate().is_ok() {
-        configured
-    } else if has_default_period && with_period(configured.period).validate().is_ok() {
-        with_period(configured.period)
+    let timing = if has_default_period && configured_timing.validate().is_ok() {
+        configured_timing
+    } else if has_default_period && with_period(configured_timing.period).validate().is_ok() {
+        with_period(configured_timing.period)
     } else {
         with_period(period)
     };
-    let has_custom_period = configured.period != Timing::LAN.period;
-    if has_custom_period && configured.period != timing.period {
+    let has_custom_period = configured_timing.period != Timing::LAN.period;
+    if has_custom_period && configured_timing.period != timing.period {
         tracing::warn!(
             "`timing.period` is {:?}, but `protocol_period_ms` makes it {:?}",
-            configured.period,
+            configured_timing.period,
             timing.period
         );
     }
-    let has_custom_probe_timeout = configured.probe_timeout != Timing::LAN.probe_timeout;
-    if has_custom_probe_timeout && configured.probe_timeout != timing.probe_timeout {
+    let has_custom_probe_timeout = configured_timing.probe_timeout != Timing::LAN.probe_timeout;
+    if has_custom_probe_timeout && configured_timing.probe_timeout != timing.probe_timeout {
         tracing::warn!(
             "`timing.probe_timeout` is lowered to {:?}, which is half of the period",
             timing.probe_timeout

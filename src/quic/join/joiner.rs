@@ -77,9 +77,9 @@ impl JoinConfig {
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
-        let attempt_counter = AtomicU64::new(0);
+        let dial_counter = AtomicU64::new(0);
         let attempt = || async {
-            let connection = self.connect(environment, &endpoint, &attempt_counter).await?;
+            let connection = self.connect(environment, &endpoint, &dial_counter).await?;
             let join_request = self.join_request(&connection, &key)?;
             let outcome: JoinOutcome = if has_proof(&connection) {
                 let proof = self.proof(&join_request.joiner);
@@ -108,12 +108,12 @@ impl JoinConfig {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let mut endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
         endpoint.offers_inspection = true;
-        let attempt_counter = AtomicU64::new(0);
+        let dial_counter = AtomicU64::new(0);
         let mut nonce = [0; 16];
         environment.entropy.stream("inspection", 0).fill(&mut nonce);
         let attempt = || async {
             let listener = self.verifies_address.then(|| ProbeListener::open(bind));
-            let connection = self.connect(environment, &endpoint, &attempt_counter).await?;
+            let connection = self.connect(environment, &endpoint, &dial_counter).await?;
             if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
                 return Ok(None);
             }
@@ -211,7 +211,7 @@ impl JoinConfig {
         &self,
         environment: &Environment,
         endpoint: &JoinEndpoint,
-        attempt_counter: &AtomicU64,
+        dial_counter: &AtomicU64,
     ) -> Result<Connection, JoinError> {
         let mut addresses = Vec::new();
         let mut errors = Vec::new();
@@ -221,14 +221,14 @@ impl JoinConfig {
                 Err(error) => errors.push(format!("{name}: {error}")),
             }
         }
-        let mut rng = environment.entropy.stream("members", attempt_counter.load(Ordering::Relaxed));
+        let mut rng = environment.entropy.stream("members", dial_counter.load(Ordering::Relaxed));
         // Shuffle the addresses.
         addresses.sort_by_cached_key(|_| rng.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
             let endpoint = endpoint.clone();
-            let attempt = attempt_counter.fetch_add(1, Ordering::Relaxed) + 1;
-            dials.spawn(async move { (address, endpoint.connect(address, attempt).await) });
+            let dial_number = dial_counter.fetch_add(1, Ordering::Relaxed) + 1;
+            dials.spawn(async move { (address, endpoint.connect(address, dial_number).await) });
         }
         let mut untrusted_error = None;
         while let Some(Ok((address, result))) = dials.join_next().await {

@@ -40,13 +40,13 @@ pub(in crate::quic) fn open(
     for result in RESULT_LABELS {
         metrics::counter!("rivven_joins_total", "result" => result).increment(0);
     }
-    let (joiners, mut queue) = mpsc::channel(JOINERS_MAX);
-    (joiners, async move {
+    let (queue_sender, mut queue_receiver) = mpsc::channel(JOINERS_MAX);
+    (queue_sender, async move {
         let mut exchanges = JoinSet::new();
-        let audit = Arc::default();
-        while let Some(PendingJoiner { connection, token_accepted }) = queue.recv().await {
+        let audit_log = Arc::default();
+        while let Some(PendingJoiner { connection, token_accepted }) = queue_receiver.recv().await {
             let exchange =
-                serve(connection, token_accepted, client.clone(), Arc::clone(&audit), settings.clone());
+                serve(connection, token_accepted, client.clone(), Arc::clone(&audit_log), settings.clone());
             exchanges.spawn(timeout(EXCHANGE_TIMEOUT, exchange));
             if exchanges.len() >= JOINERS_MAX {
                 exchanges.join_next().await;
@@ -60,13 +60,13 @@ async fn serve(
     connection: Connection,
     token_accepted: oneshot::Sender<()>,
     client: Client,
-    audit: Arc<AuditLog>,
+    audit_log: Arc<AuditLog>,
     settings: SharedSettings,
 ) -> Option<()> {
     let (mut response_stream, mut request_stream) = connection.accept_bi().await.ok()?;
-    let request = request_stream.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
+    let request_bytes = request_stream.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
     let (response, outcome) = if is_inspection(&connection) {
-        let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request).ok()?;
+        let InspectionRequest { join_request, nonce } = codec::decode_borrowed(&request_bytes).ok()?;
         let inspection_result = match verify(&connection, join_request) {
             Ok(joiner) => inspect(joiner, nonce, &client, settings.changed).await,
             Err(refusal) => Err(JoinOutcome::Refused(refusal)),
@@ -74,10 +74,10 @@ async fn serve(
         (codec::encode(&inspection_result), inspection_result.err())
     } else {
         let (join_request, proof): (JoinRequest, _) = if has_proof(&connection) {
-            let (join_request, proof) = codec::decode_borrowed(&request).ok()?;
+            let (join_request, proof) = codec::decode_borrowed(&request_bytes).ok()?;
             (join_request, Some(proof))
         } else {
-            (codec::decode_borrowed(&request).ok()?, None)
+            (codec::decode_borrowed(&request_bytes).ok()?, None)
         };
         let outcome = match verify(&connection, join_request) {
             Ok(joiner) => admit(joiner, proof, &client, settings).await,
@@ -88,7 +88,7 @@ async fn serve(
     // An inspection that has succeeded has no outcome.
     if let Some(outcome) = &outcome {
         metrics::counter!("rivven_joins_total", "result" => result_label(outcome)).increment(1);
-        audit_outcome(&audit, canonical(connection.remote_address()), outcome);
+        audit_outcome(&audit_log, canonical(connection.remote_address()), outcome);
     }
     if !matches!(outcome, Some(JoinOutcome::Refused(_))) {
         let _ = token_accepted.send(());
@@ -100,10 +100,10 @@ async fn serve(
 }
 
 /// Writes a refusal or an admission to the audit log.
-fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) {
+fn audit_outcome(audit_log: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) {
     match outcome {
         JoinOutcome::Refused(refusal) => {
-            audit.record_unauthenticated(from, "join", Err(&refusal.to_string()))
+            audit_log.record_unauthenticated(from, "join", Err(&refusal.to_string()))
         }
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
@@ -113,7 +113,7 @@ fn audit_outcome(audit: &AuditLog, from: SocketAddr, outcome: &JoinOutcome) {
             {
                 message += &format!(", with certificate {id}");
             }
-            audit.record_unauthenticated(from, "join", Ok(&message));
+            audit_log.record_unauthenticated(from, "join", Ok(&message));
         }
         JoinOutcome::Wait(_) => {}
     }

@@ -13,7 +13,7 @@ use crate::partition::ring::VIRTUAL_NODES;
 use crate::raft::TICK;
 
 /// Time after which a node that has a leader has also registered, and a new cluster has its feature level.
-const SETTLED_AFTER: Duration = Duration::from_secs(10);
+const COMPARISON_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns the warnings that need only the settings. The gossip in `config` needs a certificate, and so may be missing.
 pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
@@ -130,7 +130,7 @@ impl<S: StateMachine> Observer<S> for SettingsComparison {
             return;
         }
         let leader_known_since = *self.leader_known_since.get_or_insert(now);
-        self.is_done = leader_known_since + SETTLED_AFTER <= now;
+        self.is_done = leader_known_since + COMPARISON_DELAY <= now;
         if self.is_done {
             for warning in self.differences(node) {
                 tracing::warn!("{warning}");

@@ -159,13 +159,13 @@ impl NodeSettings {
     ) -> Result<RunningNode, LaunchError> {
         let NodeSettings { config, bind, data_dir, credentials, .. } = &self;
         self.check_identity()?;
-        let owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
+        let store_owner = Owner { cluster: credentials.identity().cluster.clone(), node: config.id };
         let span = self.span();
         let span_guard = span.enter();
         let folder = SystemFolder::claim(data_dir)?;
         let environment = self.listen(*bind)?;
         let salt = environment.entropy.stream("segment salt", 0).draw();
-        let (storage, durable) = open_folder(&folder, &owner, salt)?;
+        let (storage, durable) = open_folder(&folder, &store_owner, salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
         let gossip = match &config.gossip {
             Some(gossip) => Some(self.listen(SocketAddr::new(bind.ip(), gossip.address.port()))?),
@@ -212,24 +212,25 @@ impl NodeSettings {
             tracing::warn!("{warning}");
         }
         let Parts { seams: environment, gossip, storage, durable, clock } = parts;
-        let (mut handle, receiver) = inbox();
-        let inputs = handle.separate_inputs();
+        let (mut handle, inbox_receiver) = inbox();
+        let input_receiver = handle.separate_inputs();
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", 0);
         let attach_observers = embedded.start(&self, seed, durable, clock.now())?;
         let NodeSettings { config, credentials, connections, recorder, .. } = self;
-        let (recorder, trigger) = match recorder {
+        let (recorder, recorder_trigger) = match recorder {
             Some(recorder_settings) => {
-                let key = Key::draw(&mut environment.entropy.stream("flight key", 0));
-                let (recorder, trigger) = Recorder::new(recorder_settings, handle.clone(), key);
-                (Some(recorder), Some(trigger))
+                let redaction_key = Key::draw(&mut environment.entropy.stream("flight key", 0));
+                let (recorder, recorder_trigger) =
+                    Recorder::new(recorder_settings, handle.clone(), redaction_key);
+                (Some(recorder), Some(recorder_trigger))
             }
             None => (None, None),
         };
         let settings = TransportSettings {
             limits: connections,
             timeouts: Timeouts::of_node(config.timing.election_timeout.end),
-            recorder: trigger.clone(),
+            recorder: recorder_trigger.clone(),
             joiners: owner_link.joiners.take(),
         };
         let mut transport =
@@ -249,13 +250,13 @@ impl NodeSettings {
         });
         let workers = start_workers(storage, &mut *node)
             .map_err(|error| system_error("cannot start the storage thread", error))?;
-        let mut driver = EventLoop::new(node, clock, transport, workers, receiver);
-        driver.inputs = inputs;
+        let mut driver = EventLoop::new(node, clock, transport, workers, inbox_receiver);
+        driver.inputs = input_receiver;
         driver.describe_host(host_describer(&certificate_reloader, &handle, owner_link.disk_usage.take()));
         tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
         let run_driver = async move { driver.run_until(owner_link.owner_dropped()).await };
         let task = spawn(Box::pin(run_driver.in_current_span()));
-        Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: trigger })
+        Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: recorder_trigger })
     }
 
     /// Checks that the certificate is that of the configured node.

@@ -75,8 +75,8 @@ struct LogThrottle {
 impl Admission {
     pub(in crate::quic) fn new(handshakes_max: usize) -> Admission {
         // Prometheus would miss the first event of a counter that appears with it.
-        for reason in RejectionCause::ALL {
-            metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(0);
+        for cause in RejectionCause::ALL {
+            metrics::counter!("rivven_turned_away_total", "reason" => cause.name()).increment(0);
         }
         Admission {
             handshake_permits: Semaphore::new(handshakes_max),
@@ -91,11 +91,11 @@ impl Admission {
         self.complete_handshake_with(incoming, |_| None).await.ok()
     }
 
-    /// Carries out a handshake with the configuration that `config` returns, or with that of the endpoint for `None`.
+    /// Carries out a handshake with the configuration that `make_config` returns, or with that of the endpoint for `None`.
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
-        config: impl FnOnce(ExpiredPeerSlot) -> Option<Arc<quinn::ServerConfig>>,
+        make_config: impl FnOnce(ExpiredPeerSlot) -> Option<Arc<quinn::ServerConfig>>,
     ) -> Result<Connection, HandshakeFailure> {
         let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
@@ -129,8 +129,8 @@ impl Admission {
             return Err(HandshakeFailure::Other);
         };
         let expired_slot = ExpiredPeerSlot::default();
-        let connecting = match config(Arc::clone(&expired_slot)) {
-            Some(config) => incoming.accept_with(config),
+        let connecting = match make_config(Arc::clone(&expired_slot)) {
+            Some(make_config) => incoming.accept_with(make_config),
             None => incoming.accept(),
         };
         let error = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
@@ -174,15 +174,15 @@ impl Admission {
             self.log_rejection(from, RejectionCause::Expired, error);
             return;
         }
-        let reason = RejectionCause::of(error);
+        let cause = RejectionCause::of(error);
         // A client sends its certificate in its second flight. So a peer that is rejected for its
         // certificate, or for having none, has received our answer to the first, and owns its address.
         let is_certificate_rejected =
-            matches!(error, ConnectionError::TransportError(_)) && reason.is_certificate_error();
+            matches!(error, ConnectionError::TransportError(_)) && cause.is_certificate_error();
         if is_certificate_rejected || is_address_validated {
             self.record_failures(from.ip(), 1);
         }
-        self.record_rejection(from, reason, error);
+        self.record_rejection(from, cause, error);
     }
 
     /// Records `count` failures for an address that the peer has proved to own.
@@ -198,11 +198,11 @@ impl Admission {
     pub(in crate::quic) fn record_rejection(
         &self,
         from: SocketAddr,
-        reason: RejectionCause,
+        cause: RejectionCause,
         description: &dyn fmt::Display,
     ) {
-        let Some(suppressed_count) = self.log_rejection(from, reason, description) else { return };
-        if reason.is_certificate_error() {
+        let Some(suppressed_count) = self.log_rejection(from, cause, description) else { return };
+        if cause.is_certificate_error() {
             audit::write(None, Some(from), "connect", Err(&description.to_string()), suppressed_count);
         }
     }
@@ -221,11 +221,11 @@ impl Admission {
     }
 
     /// Returns the number of repetitions since the last log line, or `None` if this one must not be logged.
-    fn pass_log_throttle(&self, from: IpAddr, reason: RejectionCause) -> Option<u64> {
+    fn pass_log_throttle(&self, from: IpAddr, cause: RejectionCause) -> Option<u64> {
         let now = Instant::now();
         let mut log_throttles = lock(&self.log_throttles);
         let mut from = from;
-        if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&(from, reason)) {
+        if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&(from, cause)) {
             let oldest = log_throttles
                 .iter()
                 .min_by_key(|(_, log_throttle)| log_throttle.logged_at)
@@ -237,7 +237,7 @@ impl Admission {
                 Some(_) | None => from = OTHER_ADDRESSES,
             }
         }
-        if let Some(log_throttle) = log_throttles.get_mut(&(from, reason)) {
+        if let Some(log_throttle) = log_throttles.get_mut(&(from, cause)) {
             if now.duration_since(log_throttle.logged_at) < LOG_INTERVAL {
                 log_throttle.suppressed_count += 1;
                 return None;
@@ -245,7 +245,7 @@ impl Admission {
             log_throttle.logged_at = now;
             return Some(core::mem::take(&mut log_throttle.suppressed_count));
         }
-        log_throttles.insert((from, reason), LogThrottle { logged_at: now, suppressed_count: 0 });
+        log_throttles.insert((from, cause), LogThrottle { logged_at: now, suppressed_count: 0 });
         Some(0)
     }
 }

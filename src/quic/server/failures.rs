@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::base::sorted_map::SortedMap;
 
 /// Time after which one more failure is forgiven.
-const FORGIVEN_AFTER: Duration = Duration::from_millis(100);
+const DECAY_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of failures that are not forgiven yet. Beyond it, the address is refused.
 const FAILURES_MAX: u32 = 20;
 /// Maximum number of tracked addresses. Beyond it, the address whose failures are forgiven soonest is removed.
@@ -35,7 +35,7 @@ impl FailureLimiter {
             }
         }
         let forgiven_at = self.forgiven_at.entry(from).or_insert(now);
-        *forgiven_at = (*forgiven_at).max(now) + FORGIVEN_AFTER;
+        *forgiven_at = (*forgiven_at).max(now) + DECAY_INTERVAL;
     }
 
     /// Checks whether `from` has too many recent failures and must be refused. Forgets an address that has none left.
@@ -46,7 +46,7 @@ impl FailureLimiter {
             return false;
         }
         // Each failure that is not forgiven yet puts this time one interval further ahead.
-        forgiven_at.duration_since(now) > FORGIVEN_AFTER * (FAILURES_MAX - 1)
+        forgiven_at.duration_since(now) > DECAY_INTERVAL * (FAILURES_MAX - 1)
     }
 }
 
@@ -70,11 +70,11 @@ mod tests {
         }
         assert!(failures.is_rate_limited(address(1), now));
         assert!(!failures.is_rate_limited(address(2), now), "this is another address");
-        let later = now + FORGIVEN_AFTER;
+        let later = now + DECAY_INTERVAL;
         assert!(!failures.is_rate_limited(address(1), later));
         failures.record_failure(address(1), later);
         assert!(failures.is_rate_limited(address(1), later));
-        assert!(!failures.is_rate_limited(address(1), later + FORGIVEN_AFTER * FAILURES_MAX));
+        assert!(!failures.is_rate_limited(address(1), later + DECAY_INTERVAL * FAILURES_MAX));
         assert!(failures.forgiven_at.is_empty(), "who is forgiven is forgotten");
     }
 

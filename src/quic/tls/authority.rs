@@ -38,7 +38,7 @@ enum KeySource {
 }
 
 impl KeySource {
-    fn generate(&self, holder: &str) -> Result<KeyPair, CredentialsError> {
+    fn generate(&self, stream_name: &str) -> Result<KeyPair, CredentialsError> {
         let mut der = PKCS8_ED25519_HEADER.to_vec();
         der.resize(PKCS8_ED25519_HEADER.len() + ED25519_KEY_BYTES, 0);
         let secret = &mut der[PKCS8_ED25519_HEADER.len()..];
@@ -46,7 +46,7 @@ impl KeySource {
             KeySource::System => {
                 getrandom::fill(secret).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?
             }
-            KeySource::Seeded(seed) => seed.stream(holder, 0).fill(secret),
+            KeySource::Seeded(seed) => seed.stream(stream_name, 0).fill(secret),
         }
         Ok(KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)?)
     }
@@ -282,11 +282,11 @@ impl Authority {
 
     /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
     ///
-    /// `signer` has the credentials with which the cluster was asked.
+    /// `signer_credentials` has the credentials with which the cluster was asked.
     pub(in crate::quic) fn root_for<'a>(
         &'a self,
         pinned_hash: AuthorityHash,
-        signer: &'a Credentials,
+        signer_credentials: &'a Credentials,
     ) -> Option<&'a CertificateDer<'static>> {
         let is_pinned = |certificate: &CertificateDer<'_>| authority_hash(certificate) == Some(pinned_hash);
         let top_ca = self.issuer.top_ca();
@@ -296,10 +296,10 @@ impl Authority {
         if self.has_root() {
             return None;
         }
-        match signer.authorities.iter().find(|authority| is_pinned(authority)) {
+        match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
             Some(root) => names_as_issuer(top_ca, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
-            None => (signer.authorities == self.issuer.chain).then_some(top_ca),
+            None => (signer_credentials.authorities == self.issuer.chain).then_some(top_ca),
         }
     }
 

@@ -102,7 +102,7 @@ impl Credentials {
         let key_index = if keys.len() == 1 {
             0
         } else {
-            keys.iter().position(|key| is_for_key(&chain[0], key)).unwrap_or(0)
+            keys.iter().position(|key| certifies_key(&chain[0], key)).unwrap_or(0)
         };
         Ok(Credentials { authorities, chain, key: keys.swap_remove(key_index), identity, sender })
     }
@@ -179,16 +179,20 @@ impl Credentials {
             let Some(issuer) = parse(issuer) else { return false };
             certificate.issuer().as_raw() == issuer.subject().as_raw()
         };
-        let leads_to_any = |ca: &CertificateDer<'_>, trusted: &[CertificateDer<'_>]| {
-            trusted.iter().any(|trusted_ca| ca[..] == trusted_ca[..] || is_issued_by(ca, trusted_ca))
+        let is_or_chains_to = |intermediate: &CertificateDer<'_>, trusted: &[CertificateDer<'_>]| {
+            trusted.iter().any(|trusted_ca| {
+                intermediate[..] == trusted_ca[..] || is_issued_by(intermediate, trusted_ca)
+            })
         };
         let mut trusted = self.authorities.clone();
         let mut unchecked = self.chain[1..].to_vec();
-        while let Some(position) = unchecked.iter().position(|ca| leads_to_any(ca, &trusted)) {
+        while let Some(position) =
+            unchecked.iter().position(|intermediate| is_or_chains_to(intermediate, &trusted))
+        {
             trusted.push(unchecked.remove(position));
         }
         let intermediates = self.chain.split_off(1);
-        self.chain.extend(intermediates.into_iter().filter(|ca| trusted.contains(ca)));
+        self.chain.extend(intermediates.into_iter().filter(|intermediate| trusted.contains(intermediate)));
     }
 
     /// Returns the text of one PEM file with the chain, the CAs and the private key.
@@ -206,25 +210,26 @@ impl Credentials {
 
     /// Like [`trusted_by`](Self::trusted_by), for the CAs in a file.
     #[cfg(feature = "config-base")]
-    pub(crate) fn trusted_by_file(self, authority: &Path) -> Result<Credentials, CredentialsError> {
-        let others = Credentials { authorities: read_certificates(authority)?, ..self.clone() };
+    pub(crate) fn trusted_by_file(self, authority_path: &Path) -> Result<Credentials, CredentialsError> {
+        let others = Credentials { authorities: read_certificates(authority_path)?, ..self.clone() };
         self.trusted_by(&others)
     }
 }
 
 /// Writes certificates and their key. If one of the files cannot be prepared, neither changes.
 pub(super) fn write_pair(
-    path: &Path,
+    certificate_path: &Path,
     certificates: impl AsRef<[u8]>,
     key_path: &Path,
     key: &PrivateKeyDer<'_>,
 ) -> Result<(), CredentialsError> {
     let key = key_to_pem(key);
-    let staged_certificates = StagedFile::prepare(path, certificates.as_ref(), Visibility::Everyone)
-        .map_err(|error| unwritable(path, &error))?;
+    let staged_certificates =
+        StagedFile::prepare(certificate_path, certificates.as_ref(), Visibility::Everyone)
+            .map_err(|error| unwritable(certificate_path, &error))?;
     let staged_key = StagedFile::prepare(key_path, key.as_bytes(), Visibility::Owner)
         .map_err(|error| unwritable(key_path, &error))?;
-    staged_certificates.publish().map_err(|error| unwritable(path, &error))?;
+    staged_certificates.publish().map_err(|error| unwritable(certificate_path, &error))?;
     staged_key.publish().map_err(|error| unwritable(key_path, &error))
 }
 
@@ -249,7 +254,7 @@ fn encode_pem(label: &str, der: &[u8]) -> String {
 }
 
 /// Returns whether a certificate contains the public key that belongs to `key`.
-pub(super) fn is_for_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
+pub(super) fn certifies_key(certificate: &CertificateDer<'_>, key: &PrivateKeyDer<'_>) -> bool {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(key) = crypto_provider().key_provider.load_private_key(key.clone_key()) else { return false };
     key.public_key()
@@ -297,12 +302,12 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     chain[..=leaf_index].rotate_right(1);
     // A renewed file may have been appended to the old one.
-    let mut leaves = take_further_leaves(&mut chain);
-    if !leaves.is_empty() {
+    let mut candidate_leaves = take_duplicate_leaves(&mut chain);
+    if !candidate_leaves.is_empty() {
         let keys = read_keys(key_path).unwrap_or_default();
-        leaves.insert(0, chain[0].clone());
-        leaves.retain(|leaf| keys.iter().any(|key| is_for_key(leaf, key)));
-        if let Some(latest_leaf) = leaves.into_iter().max_by_key(expiry) {
+        candidate_leaves.insert(0, chain[0].clone());
+        candidate_leaves.retain(|leaf| keys.iter().any(|key| certifies_key(leaf, key)));
+        if let Some(latest_leaf) = candidate_leaves.into_iter().max_by_key(expiry) {
             chain[0] = latest_leaf;
         }
     }
@@ -312,7 +317,7 @@ fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsEr
 }
 
 /// Removes and returns all further certificates of the holder that the first certificate names.
-fn take_further_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
+fn take_duplicate_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
     let Ok((leaf_identity, leaf_sender)) = holder_of(&chain[0]) else { return Vec::new() };
     let has_same_holder = |certificate: &CertificateDer<'_>| {
         holder_of(certificate).is_ok_and(|(identity, sender)| {
@@ -397,7 +402,7 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
 /// Reads all private keys of a file, of which there is at least one.
 pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, CredentialsError> {
     let text = read_pem(path)?;
-    let is_encrypted = text.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED);
+    let is_encrypted = text.windows(ENCRYPTED_MARKER.len()).any(|part| part == ENCRYPTED_MARKER);
     // The first key must be valid. An invalid one after it only ends the list.
     let Err(error) = PrivateKeyDer::from_pem_slice(&text) else {
         return Ok(PrivateKeyDer::pem_slice_iter(&text).map_while(Result::ok).collect());
@@ -413,7 +418,7 @@ pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, Cred
 }
 
 /// Word in the header of a key that is protected by a passphrase, in all of its formats.
-const ENCRYPTED: &[u8] = b"ENCRYPTED";
+const ENCRYPTED_MARKER: &[u8] = b"ENCRYPTED";
 
 pub(crate) fn unreadable(path: &Path, reason: String) -> CredentialsError {
     CredentialsError::Unreadable { path: redact_path(path), reason }

@@ -13,7 +13,7 @@ use rustls::sign::Signer;
 use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::X509Certificate;
 
-use super::credentials::{CredentialsError, expiry, is_for_key, is_self_signed, names_as_issuer, parse};
+use super::credentials::{CredentialsError, certifies_key, expiry, is_self_signed, names_as_issuer, parse};
 use super::provider::crypto_provider;
 
 /// The signatures that all peers can verify.
@@ -64,7 +64,7 @@ impl Issuer {
     ) -> Result<Issuer, IssuerError> {
         signer_of(&key).ok_or(IssuerError::Key)?;
         certificates.sort_by_key(expiry);
-        let mut next_position = certificates.iter().rposition(|certificate| is_for_key(certificate, &key));
+        let mut next_position = certificates.iter().rposition(|certificate| certifies_key(certificate, &key));
         let mut chain = Vec::new();
         while let Some(position) = next_position {
             let certificate = certificates.remove(position);
@@ -124,16 +124,18 @@ impl Issuer {
             key,
             &rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner(algorithm)),
         )?;
-        let mut parts = split_der_sequence(draft.der())?;
-        let mut tbs_fields = split_der_sequence(&parts[TBS_PART])?;
+        let mut certificate_parts = split_der_sequence(draft.der())?;
+        let mut tbs_fields = split_der_sequence(&certificate_parts[TBS_PART])?;
         tbs_fields[ISSUER_FIELD] = issuing_ca.subject().as_raw().to_vec();
-        parts[TBS_PART] = join_der_sequence(&tbs_fields);
-        let signature =
-            signer.sign(&parts[TBS_PART]).map_err(|error| CredentialsError::Authority(error.to_string()))?;
-        parts[SIGNATURE_PART] =
+        certificate_parts[TBS_PART] = join_der_sequence(&tbs_fields);
+        let signature = signer
+            .sign(&certificate_parts[TBS_PART])
+            .map_err(|error| CredentialsError::Authority(error.to_string()))?;
+        certificate_parts[SIGNATURE_PART] =
             yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
         let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
-        let chain: Vec<_> = [join_der_sequence(&parts).into()].into_iter().chain(intermediates).collect();
+        let chain: Vec<_> =
+            [join_der_sequence(&certificate_parts).into()].into_iter().chain(intermediates).collect();
         let mut usages = vec![KeyUsage::client_auth()];
         if params.extended_key_usages.contains(&rcgen::ExtendedKeyUsagePurpose::ServerAuth) {
             usages.push(KeyUsage::server_auth());

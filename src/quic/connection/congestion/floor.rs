@@ -9,7 +9,7 @@ use std::time::Instant;
 /// Round trips after a loss in which the floor stays as it is. Retransmissions stall the streams meanwhile.
 const RECOVERY_ROUND_TRIPS: u32 = 4;
 /// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
-const QUEUE_MAX: Duration = Duration::from_millis(30);
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(30);
 /// Eighths of the delivered bytes that remain after a loss, and after a loss that follows another.
 const EIGHTHS_AFTER_LOSS: u64 = 7;
 const EIGHTHS_AFTER_REPEATED_LOSS: u64 = 5;
@@ -77,8 +77,8 @@ impl Floor {
         let measured_bytes = scale(self.round_bytes, min_rtt, now - self.round_start);
         self.delivered_bytes =
             if self.is_app_limited { measured_bytes.max(self.delivered_bytes) } else { measured_bytes };
-        let queue_allowed = QUEUE_MAX.min(min_rtt / 4);
-        let has_queue = smoothed_rtt > min_rtt + queue_allowed / 2;
+        let queue_delay_max = QUEUE_DELAY_MAX.min(min_rtt / 4);
+        let has_queue = smoothed_rtt > min_rtt + queue_delay_max / 2;
         if has_queue {
             self.delivered_bytes_when_queued = Some(self.delivered_bytes);
         }
@@ -88,7 +88,7 @@ impl Floor {
         self.margin_bytes = if has_spare_capacity {
             self.delivered_bytes
         } else {
-            scale(self.delivered_bytes, queue_allowed, min_rtt)
+            scale(self.delivered_bytes, queue_delay_max, min_rtt)
         };
     }
 

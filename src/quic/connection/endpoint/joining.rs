@@ -146,11 +146,11 @@ impl JoinEndpoint {
         })
     }
 
-    /// Connects to a member. `attempt` must differ between calls.
+    /// Connects to a member. `dial_number` must differ between calls.
     pub(in crate::quic) async fn connect(
         &self,
         address: SocketAddr,
-        attempt: u64,
+        dial_number: u64,
     ) -> Result<quinn::Connection, ConnectError> {
         let to_connect_error = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
         let algorithms = self.environment.crypto.signature_verification_algorithms;
@@ -159,7 +159,8 @@ impl JoinEndpoint {
             algorithms,
             rejection: OnceLock::new(),
         });
-        let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| to_connect_error(&error))?;
+        let config =
+            self.config(Arc::clone(&verifier), dial_number).map_err(|error| to_connect_error(&error))?;
         let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
         let result = connecting.map_err(|error| to_connect_error(&error))?.await;
         result.map_err(|error| match verifier.rejection.get() {
@@ -171,7 +172,7 @@ impl JoinEndpoint {
     fn config(
         &self,
         verifier: Arc<PinnedCaVerifier>,
-        attempt: u64,
+        dial_number: u64,
     ) -> Result<quinn::ClientConfig, CredentialsError> {
         let Environment { crypto, wall, entropy, .. } = self.environment.clone();
         let mut tls = rustls::ClientConfig::builder_with_details(crypto, wall)
@@ -186,7 +187,7 @@ impl JoinEndpoint {
         }
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
-        let random_suffix = entropy.stream("newcomer", attempt).draw().to_le_bytes();
+        let random_suffix = entropy.stream("newcomer", dial_number).draw().to_le_bytes();
         let connection_id = ConnectionId::new([*JOIN_MARKER, random_suffix].as_flattened());
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         config

@@ -75,7 +75,7 @@ const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
 const GOSSIP_STREAMS_MAX: u32 = 8;
 const GOSSIP_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of stored TLS sessions with other members.
-const SESSIONS_MAX: usize = 1024;
+const TLS_SESSIONS_MAX: usize = 1024;
 /// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
 const TICKETS_PER_HANDSHAKE: usize = 2;
 
@@ -96,7 +96,7 @@ const REQUEST_STREAMS_MAX: u32 = 6;
 /// Largest UDP payload that a path is probed for, in bytes. Fewer and larger packets take less CPU time where the
 /// network allows them: on a loopback interface, and with jumbo frames. quinn passes up to ten packets to the system in
 /// one call, which accepts at most 65,507 bytes.
-const DATAGRAM_BYTES_MAX: u16 = 6500;
+const UDP_PAYLOAD_BYTES_MAX: u16 = 6500;
 /// Length of a connection ID in bytes.
 const CONNECTION_ID_BYTES: usize = 8;
 
@@ -221,7 +221,7 @@ struct TlsSource {
 #[derive(Clone)]
 pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
-    client: Arc<Mutex<quinn::ClientConfig>>,
+    client_config: Arc<Mutex<quinn::ClientConfig>>,
     names: Arc<NameCache>,
     tls_source: Arc<Mutex<TlsSource>>,
     pub(in crate::quic) trust: Arc<Trust>,
@@ -265,7 +265,7 @@ impl Endpoint {
         address: SocketAddr,
         server_name: &str,
     ) -> Result<quinn::Connecting, quinn::ConnectError> {
-        let config = lock(&self.client).clone();
+        let config = lock(&self.client_config).clone();
         self.quinn.connect_with(config, address, server_name)
     }
 }
@@ -308,7 +308,7 @@ impl ReloadableEndpoint {
         let client = client_config(&tls_settings, credentials)?;
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
-        *lock(&self.endpoint.client) = client;
+        *lock(&self.endpoint.client_config) = client;
         let previous_credentials =
             core::mem::replace(&mut lock(&self.endpoint.tls_source).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
@@ -354,7 +354,7 @@ pub(in crate::quic) fn open_with(
     };
     let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
     if !matches!(role, EndpointRole::Gossip { .. }) {
-        config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
+        config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
     let acceptor = acceptor(&tls_settings, credentials)?;
     let server_config = acceptor.as_ref().map(Acceptor::config);
@@ -368,7 +368,15 @@ pub(in crate::quic) fn open_with(
     let trust =
         Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
     let acceptor = Arc::new(Mutex::new(acceptor));
-    let endpoint = Endpoint { quinn, client, names, tls_source, trust, acceptor, generation: Signal::new(0) };
+    let endpoint = Endpoint {
+        quinn,
+        client_config: client,
+        names,
+        tls_source,
+        trust,
+        acceptor,
+        generation: Signal::new(0),
+    };
     let identity = credentials.identity().clone();
     let reloadable = ReloadableEndpoint {
         endpoint: endpoint.clone(),
@@ -399,7 +407,7 @@ pub enum EndpointError {
 /// when they dial a node. It fails, for example, if only the authority's file was replaced.
 fn check_chain(
     crypto: &Arc<CryptoProvider>,
-    wall: &dyn TimeProvider,
+    wall_clock: &dyn TimeProvider,
     credentials: &Credentials,
 ) -> Result<(), CredentialsError> {
     let roots = roots(credentials)?;
@@ -407,8 +415,9 @@ fn check_chain(
     CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(tls_error)?;
     let verifier_error =
         |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
-    let now =
-        wall.current_time().ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
+    let now = wall_clock
+        .current_time()
+        .ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
     let end_entity = &credentials.chain[0];
     let intermediates = &credentials.chain[1..];
     verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
@@ -478,7 +487,7 @@ fn acceptor(
     tls.alpn_protocols = vec![role.protocol().to_vec()];
     tls.send_tls13_tickets = 0;
     if let EndpointRole::Gossip { resumed_sessions } = role {
-        let cache = ServerSessionMemoryCache::new(SESSIONS_MAX);
+        let cache = ServerSessionMemoryCache::new(TLS_SESSIONS_MAX);
         let resumed = Arc::clone(resumed_sessions);
         tls.session_storage = Arc::new(CountingSessionStore { cache, resumed_sessions: resumed });
         tls.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
@@ -509,7 +518,7 @@ fn client_config(
     tls.alpn_protocols = vec![role.protocol().to_vec()];
     tls.resumption = match role {
         EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
-        EndpointRole::Gossip { .. } => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
+        EndpointRole::Gossip { .. } => rustls::client::Resumption::in_memory_sessions(TLS_SESSIONS_MAX),
     };
     let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
@@ -525,7 +534,7 @@ fn transport_config(role: &EndpointRole, timeouts: Timeouts) -> quinn::Transport
     ack_frequency.ack_eliciting_threshold(ACK_THRESHOLD);
     let idle_timeout = quinn::IdleTimeout::try_from(timeouts.idle).expect("some seconds fit");
     let mut mtu_discovery = quinn::MtuDiscoveryConfig::default();
-    mtu_discovery.upper_bound(DATAGRAM_BYTES_MAX);
+    mtu_discovery.upper_bound(UDP_PAYLOAD_BYTES_MAX);
     config
         .congestion_controller_factory(Arc::new(CongestionFactory))
         .mtu_discovery_config(Some(mtu_discovery))
@@ -599,8 +608,8 @@ fn tls_error(error: rustls::Error) -> CredentialsError {
 }
 
 /// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
-fn endpoint_config(secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
-    let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(secret)));
+fn endpoint_config(reset_secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
+    let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey::of(reset_secret)));
     let connection_ids = entropy.stream("quic connection ids", 0);
     config.rng_seed(Some(secrets(entropy).rng_seed)).grease_quic_bit(false);
     config.cid_generator(move || Box::new(SeededConnectionIds(connection_ids.clone())));
@@ -670,7 +679,7 @@ mod tests {
         let connection = connect().await;
         let mut stream = connection.open_uni().await.unwrap();
         let search = async {
-            while connection.stats().path.current_mtu < DATAGRAM_BYTES_MAX - 100 {
+            while connection.stats().path.current_mtu < UDP_PAYLOAD_BYTES_MAX - 100 {
                 stream.write_all(&[0; 1000]).await.unwrap();
                 sleep(Duration::from_millis(1)).await;
             }
