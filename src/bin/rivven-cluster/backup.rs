@@ -136,21 +136,21 @@ impl From<OnlineFailure> for Failure {
 
 impl Options {
     async fn save(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
-        let Some(config) = self.data_dir.config() else {
+        let Some(config_path) = self.data_dir.config() else {
             return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
         };
-        if let Some(node) = self.stopped_node(config)? {
-            match self.back_up_other_members(&node, out_path).await {
+        if let Some(node_file) = self.stopped_node(config_path)? {
+            match self.back_up_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
                 // Standard output cannot be rewound, and only a host without an operator certificate falls back to its node.
                 Err(OnlineFailure::Incomplete(failure))
-                    if out_path.is_none() || !self.uses_node_certificate(config) =>
+                    if out_path.is_none() || !self.uses_node_certificate(config_path) =>
                 {
-                    return Err(Failure(format!("{failure}\n{}", stopped_node_advice(&node)?)));
+                    return Err(Failure(format!("{failure}\n{}", stopped_node_advice(&node_file)?)));
                 }
                 Err(OnlineFailure::Unavailable(reason) | OnlineFailure::Incomplete(reason))
-                    if is_stopped(&node) =>
+                    if is_stopped(&node_file) =>
                 {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
                     return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
@@ -163,23 +163,23 @@ impl Options {
     }
 
     /// Returns the node whose data directory may be saved if the cluster is unavailable.
-    fn stopped_node(&self, config: &Path) -> Result<Option<NodeFile>, Failure> {
-        if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config) {
+    fn stopped_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
+        if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config_path) {
             return Ok(None);
         }
-        let node = file::read(config)?;
-        Ok(is_stopped(&node).then_some(node))
+        let node_file = file::read(config_path)?;
+        Ok(is_stopped(&node_file).then_some(node_file))
     }
 
     /// Backs up the cluster of a stopped node, if its other members have a quorum.
     async fn back_up_other_members(
         &self,
-        node: &NodeFile,
+        node_file: &NodeFile,
         out_path: Option<&Path>,
     ) -> Result<Report, OnlineFailure> {
         let unavailable = |reason: String| OnlineFailure::Unavailable(Failure(reason));
-        let mut other_addresses = node.addresses();
-        other_addresses.retain(|address| *address != node.runnable.advertise_address);
+        let mut other_addresses = node_file.addresses();
+        other_addresses.retain(|address| *address != node_file.runnable.advertise_address);
         if other_addresses.is_empty() {
             return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
         }
@@ -189,7 +189,7 @@ impl Options {
         let reason = match timeout(time_limit, client.metadata()).await {
             // Scripts on a host without an operator certificate rely on getting the records of its node.
             Ok(Ok((_, metadata)))
-                if self.uses_node_certificate(&node.path) && has_only_copy(node, &metadata) =>
+                if self.uses_node_certificate(&node_file.path) && has_only_copy(node_file, &metadata) =>
             {
                 "only the stopped node has all records of some partitions".to_owned()
             }
@@ -206,22 +206,24 @@ impl Options {
         client: &Client,
         out_path: Option<&Path>,
     ) -> Result<Report, OnlineFailure> {
-        let mut stream = TrackedStdout { out: tokio::io::stdout(), has_begun: false };
+        let mut stdout = TrackedStdout { out: tokio::io::stdout(), has_begun: false };
         tokio::spawn(announce_leaderless(client.clone()));
         let report = match out_path {
             Some(path) => client.back_up_to_file(path, self.on_gap()).await,
-            None => client.back_up(&mut stream, self.on_gap()).await,
+            None => client.back_up(&mut stdout, self.on_gap()).await,
         };
         client.close();
         match report {
             Ok(report) => Ok(report),
-            Err(OnlineBackupError::Client(error)) if !stream.has_begun => {
+            Err(OnlineBackupError::Client(error)) if !stdout.has_begun => {
                 Err(OnlineFailure::Unavailable(error.into()))
             }
             Err(OnlineBackupError::Backup(gap @ BackupError::Gap(_))) => {
                 Err(OnlineFailure::Incomplete(gap.into()))
             }
-            Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Failed(self.to_failure(error))),
+            Err(OnlineBackupError::Backup(error)) => {
+                Err(OnlineFailure::Failed(self.failure_with_path(error)))
+            }
             Err(error) => Err(OnlineFailure::Failed(error.into())),
         }
     }
@@ -231,24 +233,24 @@ impl Options {
     }
 
     /// Returns whether the host has no operator certificate, like one that has joined.
-    fn uses_node_certificate(&self, config: &Path) -> bool {
+    fn uses_node_certificate(&self, config_path: &Path) -> bool {
         self.operator.is_none()
-            && config.exists()
-            && !file::operator(config).with_added_extension("pem").exists()
+            && config_path.exists()
+            && !file::operator(config_path).with_added_extension("pem").exists()
     }
 
     /// Opens a client for the `addresses_override`, or for those of the configuration file if there are none.
     fn client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
-        let config = self.data_dir.config().unwrap_or(Path::new(file::default()));
-        let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config));
+        let config_path = self.data_dir.config().unwrap_or(Path::new(file::default()));
+        let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config_path));
         let client_file = match self.operator.as_deref() {
             Some(path) if ClientFile::is_at(path) => Some(path),
-            _ if ClientFile::is_at(config) => Some(config),
+            _ if ClientFile::is_at(config_path) => Some(config_path),
             _ => None,
         };
         if let Some(path) = client_file {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
-            let client = self.open(
+            let client = self.open_client(
                 CredentialFiles::single(path),
                 if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() },
             )?;
@@ -259,29 +261,29 @@ impl Options {
         }
         let certificate = key_stem.with_added_extension("pem");
         let key = key_stem.with_added_extension("key");
-        let uses_node_certificate = self.uses_node_certificate(config);
+        let uses_node_certificate = self.uses_node_certificate(config_path);
         if !certificate.exists() && !uses_node_certificate {
             return Err(Failure(format!(
                 "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator",
                 certificate.display()
             )));
         }
-        if !addresses_override.is_empty() && !config.exists() {
+        if !addresses_override.is_empty() && !config_path.exists() {
             let files = CredentialFiles { authority: key_stem.with_file_name("ca.pem"), certificate, key };
-            return self.open(files, addresses_override.to_vec());
+            return self.open_client(files, addresses_override.to_vec());
         }
-        let node = file::read(config)?;
-        let tls = &node.runnable.tls;
+        let node_file = file::read(config_path)?;
+        let tls = &node_file.runnable.tls;
         let files = if uses_node_certificate { tls.files() } else { file::credential_files(&key_stem, tls) };
-        let client = self.open(
+        let client = self.open_client(
             files,
-            if addresses_override.is_empty() { node.addresses() } else { addresses_override.to_vec() },
+            if addresses_override.is_empty() { node_file.addresses() } else { addresses_override.to_vec() },
         )?;
-        node.direct(&client);
+        node_file.direct(&client);
         Ok(client)
     }
 
-    fn open(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
+    fn open_client(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
         let credentials = files.read()?;
         let config = ClientConfig { addresses: addresses.clone(), timeout: self.timeout };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
@@ -292,7 +294,7 @@ impl Options {
 
     fn back_up_stopped_node(&self, out_path: Option<&Path>) -> Result<Report, Failure> {
         let on_gap = self.on_gap();
-        let (path, owner) = self.data_dir.find()?;
+        let (path, owner) = self.data_dir.path_and_owner()?;
         let mut storage = open(&path, &owner)?;
         let backup_result = match out_path {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
@@ -302,10 +304,10 @@ impl Options {
             }),
             None => back_up_with(&mut storage, None, &owner, on_gap, &mut BufWriter::new(io::stdout())),
         };
-        backup_result.map_err(|error| self.to_failure(error))
+        backup_result.map_err(|error| self.failure_with_path(error))
     }
 
-    fn to_failure(&self, error: BackupError) -> Failure {
+    fn failure_with_path(&self, error: BackupError) -> Failure {
         let is_io_error = matches!(error, BackupError::Io(_));
         if is_io_error { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
     }
@@ -323,11 +325,11 @@ async fn announce_leaderless(client: Client) {
 }
 
 /// Says how to save records that only a stopped node has.
-fn stopped_node_advice(node: &NodeFile) -> Result<String, Failure> {
-    let credentials = node.settings.credentials(&node.path, &node.runnable.tls.files())?;
-    let id = node.settings.node_id;
+fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
+    let credentials = node_file.settings.credentials(&node_file.path, &node_file.runnable.tls.files())?;
+    let id = node_file.settings.node_id;
     let cluster = &credentials.identity().cluster;
-    let data_dir = node.runnable.data_dir.display();
+    let data_dir = node_file.runnable.data_dir.display();
     Ok(format!(
         "Node {id} is stopped. If it has the missing records, start it, or save it alone with `backup --data-dir {data_dir} \
          --cluster {cluster} --node {id} --out FILE`"
@@ -335,14 +337,14 @@ fn stopped_node_advice(node: &NodeFile) -> Result<String, Failure> {
 }
 
 /// Returns whether some partition is complete on no other node.
-fn has_only_copy(node: &NodeFile, metadata: &Metadata) -> bool {
+fn has_only_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
     let all_others_stay = |_| true;
-    metadata.partitions_lost_with(node.settings.node_id, all_others_stay).next().is_some()
+    metadata.partitions_lost_with(node_file.settings.node_id, all_others_stay).next().is_some()
 }
 
 /// Returns whether the data directory of a node exists, and no process uses it. The directory stays unlocked.
-fn is_stopped(node: &NodeFile) -> bool {
-    let data_dir = &node.runnable.data_dir;
+fn is_stopped(node_file: &NodeFile) -> bool {
+    let data_dir = &node_file.runnable.data_dir;
     data_dir.exists() && !matches!(SystemFolder::look(data_dir), Err(StorageError::InUse { .. }))
 }
 

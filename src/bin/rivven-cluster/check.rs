@@ -60,9 +60,9 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
         eprintln!("warning: {warning}");
     }
     let mut problem_count = 0;
-    let name_findings =
-        with_wait_notice("DNS to resolve the addresses", check_names(&file, options.timeout)).await;
-    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(name_findings) {
+    let dns_findings =
+        with_wait_notice("DNS to resolve the addresses", check_dns_names(&file, options.timeout)).await;
+    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(dns_findings) {
         match result {
             Ok(description) => eprintln!("{subject}: {description}"),
             Err(problem) => {
@@ -78,11 +78,11 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 }
 
 /// Warns of what `check` would find in a new directory. A port may be freed, and a DNS record created, before the node runs.
-pub async fn warn(path: &Path) {
+pub async fn warn_of_problems(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
-    let name_findings = timeout(SLOW_LOOKUP, check_names(&file, Duration::MAX)).await.unwrap_or_default();
-    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(name_findings) {
+    let dns_findings = timeout(SLOW_LOOKUP, check_dns_names(&file, Duration::MAX)).await.unwrap_or_default();
+    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(dns_findings) {
         if let Err(problem) = result {
             eprintln!("warning: {subject}: {problem}");
         }
@@ -90,7 +90,7 @@ pub async fn warn(path: &Path) {
 }
 
 fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
-    let NodeFile { settings, runnable, authority, .. } = file;
+    let NodeFile { settings, runnable, authority: authority_dir, .. } = file;
     let certificate_result = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
         credentials.verify().map_err(|error| error.to_string())?;
         let bootstraps = false;
@@ -125,7 +125,7 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
     if let Some(address) = settings.metrics_address {
         findings.push(Finding::new(
             format!("metrics_address {address}"),
-            check_port(address, |address| TcpListener::bind(without_missing_ipv6(address)).map(drop)),
+            check_port(address, |address| TcpListener::bind(with_ipv4_fallback(address)).map(drop)),
         ));
     }
     let data_dir_result = match data_state {
@@ -134,10 +134,11 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
     };
     findings.push(Finding::new(format!("data_dir {}", runnable.data_dir.display()), data_dir_result));
     if let Some(credentials) = &credentials
-        && Authority::exists(authority)
+        && Authority::exists(authority_dir)
     {
-        let result = check_authority(authority, credentials).map(|()| "it can sign joining nodes".to_owned());
-        findings.push(Finding::new(authority.display().to_string(), result));
+        let result =
+            check_authority(authority_dir, credentials).map(|()| "it can sign joining nodes".to_owned());
+        findings.push(Finding::new(authority_dir.display().to_string(), result));
     }
     findings
 }
@@ -152,14 +153,14 @@ fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(
 }
 
 /// Replaces `[::]`, which a node also accepts on a host without IPv6.
-fn without_missing_ipv6(address: SocketAddr) -> SocketAddr {
+fn with_ipv4_fallback(address: SocketAddr) -> SocketAddr {
     let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
     if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
 }
 
 /// Checks that this host has the IP address of `address`.
-pub fn is_local(address: SocketAddr) -> Result<(), String> {
-    let bind_result = UdpSocket::bind((without_missing_ipv6(address).ip(), 0));
+pub fn check_is_local(address: SocketAddr) -> Result<(), String> {
+    let bind_result = UdpSocket::bind((with_ipv4_fallback(address).ip(), 0));
     bind_result.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
 }
 
@@ -209,7 +210,7 @@ fn check_writable(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-async fn check_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
+async fn check_dns_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     let NodeFile { settings, runnable, .. } = file;
     let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));

@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     /// The ids of the processes.
-    pub fn processes(&self) -> Vec<u32> {
+    pub fn process_ids(&self) -> Vec<u32> {
         self.processes.values().filter_map(Child::id).collect()
     }
 
@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Issues a client's certificate and key, as files of this name.
-    pub fn client_files(&self, name: &str) -> Result<(PathBuf, PathBuf), Failure> {
+    pub fn issue_client_files(&self, name: &str) -> Result<(PathBuf, PathBuf), Failure> {
         Ok(self.authority.issue_files(&self.identity(Caller::Client)?, self.directory(), name)?)
     }
 

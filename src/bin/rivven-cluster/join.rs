@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::output::Failure;
 use crate::waiting::with_wait_notice;
-use crate::{access, check, file, values};
+use crate::{check, connection, file, values};
 
 /// Pause between two attempts of `run --join`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,9 +44,10 @@ fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -
 }
 
 impl SetupOptions {
-    fn open(&self, is_learner: bool, runs_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
-        if runs_here && let Some(address) = self.metrics {
-            check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
+    fn open(&self, is_learner: bool, will_run_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
+        if will_run_here && let Some(address) = self.metrics {
+            check::check_is_local(address)
+                .map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
         }
         let directory = match &self.folder {
             Some(folder) => folder,
@@ -141,14 +142,14 @@ pub fn parse_reachable_address(text: &str) -> Result<PeerName, String> {
 }
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
-    let InitOptions { cluster, address, reuse_ca, target } = options;
+    let InitOptions { cluster, address, reuse_ca, target: setup } = options;
     let is_learner = false;
-    let runs_here = true;
-    let (folder, node_options) = target.open(is_learner, runs_here)?;
+    let will_run_here = true;
+    let (folder, node_options) = setup.open(is_learner, will_run_here)?;
     let folder = if *reuse_ca { folder.reusing_authority() } else { folder };
     // Creates the cluster with its founding record.
     let token = folder.found(cluster, address, &node_options)?;
-    check::warn(&folder.file()).await;
+    check::warn_of_problems(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
     println!("If your application embeds the node, start it with {} instead.\n", folder.file().display());
     println!(
@@ -176,14 +177,14 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let address = address
         .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
-    config.replaces = options.replace.map(access::id).transpose()?;
+    config.replaces = options.replace.map(connection::id).transpose()?;
     config.timeout = options.timeout;
     config.verifies_address = !options.no_verify;
     let members: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
     let awaited = format!("the cluster at {} to admit this node", members.join(", "));
     let joined = with_wait_notice(&awaited, folder.ensure_member(&config, &node_options)).await?;
     if config.verifies_address {
-        check::warn(&folder.file()).await;
+        check::warn_of_problems(&folder.file()).await;
     }
     println!(
         "this is node {}, at {}. Start it:\n\n  {}\n",
@@ -235,8 +236,8 @@ fn describe(joined: &Joined) -> Vec<String> {
 
 impl UnattendedOptions {
     /// Waits until the node is not held and, with `--join`, until the file belongs to a node that can start.
-    pub async fn prepare(&self, path: &Path) -> Result<(), Failure> {
-        let hold_path = path.with_file_name(HOLD_FILE);
+    pub async fn prepare(&self, config_path: &Path) -> Result<(), Failure> {
+        let hold_path = config_path.with_file_name(HOLD_FILE);
         loop {
             if hold_path.exists() {
                 tracing::warn!("the node does not start until {} is deleted", hold_path.display());
@@ -245,7 +246,7 @@ impl UnattendedOptions {
             tokio::select! {
                 biased;
                 () = wait_until(|| hold_path.exists()) => {}
-                joined = self.join(path) => if !hold_path.exists() { return joined },
+                joined = self.join(config_path) => if !hold_path.exists() { return joined },
             }
         }
     }

@@ -18,7 +18,6 @@ macro_rules! eprintln {
     ($($text:tt)*) => { $crate::output::print_error(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-mod access;
 mod backup;
 mod bench;
 mod certs;
@@ -26,6 +25,7 @@ mod check;
 mod clock;
 mod cluster;
 mod confirm;
+mod connection;
 mod demo;
 mod events;
 mod file;
@@ -80,7 +80,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and operate a cluster: Raft consensus, SWIM membership and replicated topics over QUIC.
 #[derive(Parser)]
-#[command(name = "rivven-cluster", version, after_help = EXIT_CODES)]
+#[command(name = "rivven-cluster", version, after_help = EXIT_CODES_HELP)]
 struct Arguments {
     #[command(flatten)]
     global: global::GlobalOptions,
@@ -89,8 +89,8 @@ struct Arguments {
 }
 
 /// Exit code for an invalid command line, as clap has it.
-const INVALID_USAGE: u8 = 2;
-const EXIT_CODES: &str = "\
+const EXIT_INVALID_USAGE: u8 = 2;
+const EXIT_CODES_HELP: &str = "\
 Exit codes: 0 success, 1 failure, 2 invalid usage.
 `run`, `kv`, `lock` and `elect` have more: see `rivven-cluster help COMMAND`.";
 
@@ -159,9 +159,9 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
         .parse_lossy(&directives);
-    let names_audit_log = directives == "off" || directives.contains(AUDIT_TARGET);
+    let is_audit_log_configured = directives == "off" || directives.contains(AUDIT_TARGET);
     match format!("{AUDIT_TARGET}=info").parse() {
-        Ok(audit_directive) if matches!(command, Command::Run(_)) && !names_audit_log => {
+        Ok(audit_directive) if matches!(command, Command::Run(_)) && !is_audit_log_configured => {
             filter.add_directive(audit_directive)
         }
         Ok(_) | Err(_) => filter,
@@ -169,19 +169,19 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
 }
 
 fn main() -> ExitCode {
-    let mut root = help::grouped(Arguments::command());
-    let matches = match root.try_get_matches_from_mut(std::env::args_os()) {
+    let mut root_command = help::grouped(Arguments::command());
+    let matches = match root_command.try_get_matches_from_mut(std::env::args_os()) {
         Ok(matches) => matches,
         // Clap's message would repeat a secret from the command line.
         Err(error) if error.use_stderr() && redact(&error.to_string()) != error.to_string() => {
             eprintln!(
                 "{error}\nPass a join token with --token, and a key or a certificate as the path of its file."
             );
-            return ExitCode::from(INVALID_USAGE);
+            return ExitCode::from(EXIT_INVALID_USAGE);
         }
         Err(error) => error.exit(),
     };
-    global::check_conflicts(&mut root, &matches).unwrap_or_else(|error| error.exit());
+    global::check_conflicts(&mut root_command, &matches).unwrap_or_else(|error| error.exit());
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // https://no-color.org
     let has_no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());

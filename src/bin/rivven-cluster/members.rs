@@ -9,8 +9,8 @@ use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::{Change, Step};
 use serde::Serialize;
 
-use crate::access::{Access, id};
 use crate::confirm::Confirmation;
+use crate::connection::{ConnectionOptions, id};
 
 use crate::output::{Failure, print_json};
 use crate::removal::Consequences;
@@ -28,7 +28,7 @@ enum Action {
     /// List the members with role, address, log position and time since the last message, and the pending joins.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -38,7 +38,7 @@ enum Action {
     /// A node adds itself if its configuration file lists a running member as a peer.
     Add {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the new node. It must never have been used before.
         node: u64,
         /// Address at which other nodes reach it, as host:port.
@@ -50,7 +50,7 @@ enum Action {
     /// Promote learners that have caught up to voters. Needs an operator certificate.
     Promote {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// IDs of the learners.
         #[arg(required = true)]
         nodes: Vec<u64>,
@@ -66,7 +66,7 @@ enum Action {
     /// silent for `replace_after_s`.
     Demote {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// IDs of the voters.
         #[arg(required = true)]
         nodes: Vec<u64>,
@@ -77,7 +77,7 @@ enum Action {
     /// is removed after a warning that names such partitions. On a terminal, the command then asks for confirmation.
     Remove {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// IDs of the members.
         #[arg(required = true)]
         nodes: Vec<u64>,
@@ -89,7 +89,7 @@ enum Action {
     /// The ID of the joining node is removed permanently. A member that it was to replace stays.
     Cancel {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the joining node, from `member list`.
         node: u64,
     },
@@ -101,7 +101,7 @@ enum Action {
 #[derive(clap::Args)]
 pub struct TransferOptions {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// ID of the new leader [default: the fittest voter].
     #[arg(long)]
     to: Option<u64>,
@@ -124,22 +124,22 @@ pub struct LeaveOptions {
 }
 
 pub async fn members(options: &Options) -> Result<(), Failure> {
-    let (access, steps, confirmation) = match &options.action {
-        Action::List { access, json } => return list(access, *json).await,
-        Action::Cancel { access, node } => return cancel(access, id(*node)?).await,
-        Action::Add { access, node, address, learner } => {
-            return add(access, id(*node)?, address.parse()?, !learner).await;
+    let (connection, steps, confirmation) = match &options.action {
+        Action::List { connection, json } => return list(connection, *json).await,
+        Action::Cancel { connection, node } => return cancel(connection, id(*node)?).await,
+        Action::Add { connection, node, address, learner } => {
+            return add(connection, id(*node)?, address.parse()?, !learner).await;
         }
-        Action::Promote { access, nodes, remove, confirmation } => {
-            let promotions = steps(nodes, Step::Promote)?;
-            (access, [promotions, steps(remove, Step::Remove)?].concat(), Some(confirmation))
+        Action::Promote { connection, nodes, remove, confirmation } => {
+            let promotions = steps_for(nodes, Step::Promote)?;
+            (connection, [promotions, steps_for(remove, Step::Remove)?].concat(), Some(confirmation))
         }
-        Action::Demote { access, nodes } => (access, steps(nodes, Step::Demote)?, None),
-        Action::Remove { access, nodes, confirmation } => {
-            (access, steps(nodes, Step::Remove)?, Some(confirmation))
+        Action::Demote { connection, nodes } => (connection, steps_for(nodes, Step::Demote)?, None),
+        Action::Remove { connection, nodes, confirmation } => {
+            (connection, steps_for(nodes, Step::Remove)?, Some(confirmation))
         }
     };
-    let (client, members) = connect_to_leader(&access.as_operator()).await?;
+    let (client, members) = connect_to_leader(&connection.as_operator()).await?;
     let consequences = warn_of_removals(&client, &members, &steps).await?;
     if !consequences.losses.is_empty()
         && let Some(confirmation) = confirmation
@@ -154,8 +154,8 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
 /// Opens a client, and returns the leader's view of the members.
 ///
 /// Without a leader, each of the requests of a change would wait for the whole timeout.
-async fn connect_to_leader(access: &Access) -> Result<(Client, Members), Failure> {
-    let client = access.client()?;
+async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Members), Failure> {
+    let client = connection.client()?;
     let members = client.members().await?;
     if !is_from_leader(&members) {
         return Err(Failure("no leader answers, so nothing was changed".to_owned()));
@@ -203,8 +203,13 @@ async fn apply_steps(client: &Client, steps: Vec<Step>) -> Result<Members, Failu
     Ok(members)
 }
 
-async fn add(access: &Access, node: NodeId, address: PeerName, is_voter: bool) -> Result<(), Failure> {
-    let (client, _) = connect_to_leader(&access.as_operator()).await?;
+async fn add(
+    connection: &ConnectionOptions,
+    node: NodeId,
+    address: PeerName,
+    is_voter: bool,
+) -> Result<(), Failure> {
+    let (client, _) = connect_to_leader(&connection.as_operator()).await?;
     let addition = client.add_member(node, address, is_voter);
     let members = with_wait_notice("the leader to accept and commit the change", addition).await?;
     client.close();
@@ -221,8 +226,8 @@ struct MemberList {
     pending_joins: Vec<PendingJoin>,
 }
 
-async fn list(access: &Access, json: bool) -> Result<(), Failure> {
-    let client = access.client()?;
+async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
+    let client = connection.client()?;
     let members = client.members().await?;
     let pending_joins = if is_from_leader(&members) {
         client.pending_joins().await?
@@ -241,8 +246,8 @@ async fn list(access: &Access, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
-    let (client, members) = connect_to_leader(&access.as_operator()).await?;
+async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Failure> {
+    let (client, members) = connect_to_leader(&connection.as_operator()).await?;
     let pending_joins = client.pending_joins().await?;
     let raft_role = members.members.iter().find(|member| member.node == node).map(|member| member.part);
     // An interrupted cancellation leaves a learner that has never answered.
@@ -269,7 +274,7 @@ async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
     let new_leader = options.to.map(id).transpose()?;
-    let (client, _) = connect_to_leader(&options.access.as_operator()).await?;
+    let (client, _) = connect_to_leader(&options.connection.as_operator()).await?;
     let leader =
         with_wait_notice("the new leader to take over", client.transfer_leadership(new_leader)).await?;
     client.close();
@@ -280,9 +285,10 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 }
 
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
-    let access = Access { config: options.config.clone(), operator: None, timeout: options.timeout };
+    let connection =
+        ConnectionOptions { config: options.config.clone(), operator: None, timeout: options.timeout };
     let node = crate::file::read(&options.config)?.settings.node_id;
-    let (client, members) = connect_to_leader(&access).await?;
+    let (client, members) = connect_to_leader(&connection).await?;
     let steps = vec![Step::Remove(node)];
     warn_of_removals(&client, &members, &steps).await?;
     options.confirmation.ask(&format!(
@@ -294,7 +300,7 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-fn steps(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
+fn steps_for(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
     nodes.iter().map(|node| Ok(step(id(*node)?))).collect()
 }
 

@@ -5,7 +5,7 @@ use rivven_cluster::partition::controller::{Explanation, Life};
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeRecord, NodeState};
 use serde::Serialize;
 
-use crate::access::{Access, id};
+use crate::connection::{ConnectionOptions, id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::waiting::with_wait_notice;
@@ -22,7 +22,7 @@ enum Action {
     /// List the nodes with state, rack, weight, and the number of replicas and leaderships.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -32,14 +32,14 @@ enum Action {
     /// Returns when the drain has begun. `plan show` shows its progress.
     Drain {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the node.
         node: u64,
     },
     /// Show the cluster's feature level, and the level that each node supports.
     Features {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Irreversibly raise the level to the highest that all nodes support. Above 3, needs an operator certificate.
         #[arg(long)]
         raise: bool,
@@ -47,7 +47,7 @@ enum Action {
     /// Allow replicas on a node again; a running plan continues. Needs an operator certificate.
     Undrain {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the node.
         node: u64,
     },
@@ -65,7 +65,7 @@ enum ExplainTarget {
     /// Show a node's state, heartbeats and gossip status, and what the controller will do next.
     Node {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the node.
         node: u64,
         /// Print JSON.
@@ -87,20 +87,20 @@ struct NodeRow<'a> {
 
 pub async fn nodes(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::List { access, json } => {
-            let (client, manager) = access.partitions().await?;
+        Action::List { connection, json } => {
+            let (client, manager) = connection.open_partition_manager().await?;
             manager.with_metadata(|metadata| list(metadata, *json))?;
             client.close();
         }
-        Action::Drain { access, node } => {
-            let (client, manager) = access.as_operator().partitions().await?;
+        Action::Drain { connection, node } => {
+            let (client, manager) = connection.as_operator().open_partition_manager().await?;
             manager.set_draining(id(*node)?, true).await?;
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
-        Action::Features { access, raise } => features(&access.as_operator(), *raise).await?,
-        Action::Undrain { access, node } => {
-            let (client, manager) = access.as_operator().partitions().await?;
+        Action::Features { connection, raise } => features(&connection.as_operator(), *raise).await?,
+        Action::Undrain { connection, node } => {
+            let (client, manager) = connection.as_operator().open_partition_manager().await?;
             manager.set_draining(id(*node)?, false).await?;
             println!("node {node} accepts replicas again");
             client.close();
@@ -109,8 +109,8 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
-    let client = access.client()?;
+async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<(), Failure> {
+    let client = connection.client()?;
     let (_, metadata) = client.metadata().await?;
     let current_level = metadata.feature_level();
     println!("the cluster is at feature level {current_level}");
@@ -118,13 +118,13 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
         println!("node {node} supports level {}", record.features);
     }
     // Without partitions, nodes report what they support only when it matters.
-    let has_partitions = access.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
+    let has_partitions = connection.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
     let common_level = metadata.nodes().map(|(_, record)| record.features).min();
     let target_level = match common_level {
         Some(level) if has_partitions => level,
         _ => FEATURE_LEVEL,
     };
-    if raise && target_level > current_level {
+    if should_raise && target_level > current_level {
         with_wait_notice(
             "all nodes to report the level that they support",
             client.raise_feature_level_to(target_level),
@@ -133,9 +133,9 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
         println!(
             "the cluster is now at feature level {target_level}; nodes that support only a lower level can no longer start"
         );
-    } else if raise && current_level >= FEATURE_LEVEL {
+    } else if should_raise && current_level >= FEATURE_LEVEL {
         println!("the level stays the same: it is the highest that this version supports");
-    } else if raise {
+    } else if should_raise {
         println!("the level stays the same: not every node supports a higher one");
     }
     client.close();
@@ -182,8 +182,8 @@ fn describe_state(record: &NodeRecord) -> String {
 }
 
 pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
-    let ExplainTarget::Node { access, node, json } = &options.target;
-    let client = access.client()?;
+    let ExplainTarget::Node { connection, node, json } = &options.target;
+    let client = connection.client()?;
     let explanation = client.explain(id(*node)?).await?;
     client.close();
     if *json {

@@ -47,7 +47,7 @@ impl DataDirOptions {
         self.data_dir.is_none().then_some(&self.config)
     }
 
-    pub fn find(&self) -> Result<(PathBuf, Owner), Failure> {
+    pub fn path_and_owner(&self) -> Result<(PathBuf, Owner), Failure> {
         if let Some(path) = &self.data_dir
             && let Some(cluster) = &self.cluster
             && let Some(node) = self.node
@@ -106,7 +106,7 @@ pub struct InspectOptions {
 }
 
 pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
-    let (path, owner) = options.data_dir.find()?;
+    let (path, owner) = options.data_dir.path_and_owner()?;
     let (durable, survey) = read_store(&path, &owner)?;
     let mut description = describe(&owner, &durable, &survey);
     if options.json {
@@ -215,7 +215,7 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
         return verify_backup(backup_path)
             .map_err(|Failure(problem)| Failure(format!("{}: {problem}", backup_path.display())));
     }
-    let (path, owner) = options.data_dir.find()?;
+    let (path, owner) = options.data_dir.path_and_owner()?;
     let (durable, survey) = read_store(&path, &owner)?;
     durable.check(owner.node)?;
     if let Some(snapshot) = &durable.snapshot {
@@ -248,13 +248,13 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
 }
 
 /// Opens the file of `--from`.
-pub fn input(backup_path: &Path) -> io::Result<Box<dyn Read>> {
+pub fn open_backup_input(backup_path: &Path) -> io::Result<Box<dyn Read>> {
     Ok(if backup_path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(backup_path)?) })
 }
 
 /// Reads a backup as `restore` would, but writes nothing.
 fn verify_backup(backup_path: &Path) -> Result<(), Failure> {
-    let backup = Backup::read(BufReader::new(input(backup_path)?))?;
+    let backup = Backup::read(BufReader::new(open_backup_input(backup_path)?))?;
     let Owner { cluster, node } = backup.owner().clone();
     let (recovery, gaps) = backup.preview()?;
     for gap in &gaps {

@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Client, ClientError, PartitionManager};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::access::{Access, id, ids};
+use crate::connection::{ConnectionOptions, id, ids};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::topic::NODE_STARTUP_TIMEOUT;
@@ -30,7 +30,7 @@ enum Action {
     /// Show the moves in progress, automatic ones included, and what a new plan would move.
     Show {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Plan as if this node also existed: ID or ID@RACK. Can be repeated.
         #[arg(long = "with", value_name = "NODE")]
         more: Vec<String>,
@@ -43,12 +43,12 @@ enum Action {
     /// First waits for nodes that have just joined, for 10 s or --timeout. Returns when the moves have begun.
     Start {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
     },
     /// Cancel the current plan, and revert the moves in progress. Needs an operator certificate.
     Cancel {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
     },
 }
 
@@ -79,10 +79,10 @@ struct PlanProgress {
 
 pub async fn plan(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Show { access, more: extra_nodes, json } => {
+        Action::Show { connection, more: extra_nodes, json } => {
             let extra_nodes =
                 extra_nodes.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
-            let (client, manager) = access.as_operator().partitions().await?;
+            let (client, manager) = connection.as_operator().open_partition_manager().await?;
             let progress = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
             let new_plan = manager.plan(extra_nodes)?;
             let moves = match manager.moves().await {
@@ -101,17 +101,17 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             }
             client.close();
         }
-        Action::Start { access } => {
-            let (client, manager) = access.as_operator().partitions().await?;
-            wait_for_new_nodes(&client, &manager, access.timeout).await?;
+        Action::Start { connection } => {
+            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            wait_for_new_nodes(&client, &manager, connection.timeout).await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
                 None => println!("nothing to move: a new plan would change no partition"),
             }
             client.close();
         }
-        Action::Cancel { access } => {
-            let (client, manager) = access.as_operator().partitions().await?;
+        Action::Cancel { connection } => {
+            let (client, manager) = connection.as_operator().open_partition_manager().await?;
             println!(
                 "plan {} is being canceled; moves in progress are reverted",
                 manager.cancel_plan().await?
@@ -186,14 +186,19 @@ fn print_moves(list: &MoveList, metadata: &Metadata) {
         println!("partitions that are moving, or waiting to move: {move_count}");
     }
     for Move { partition, from, to, reason, progress, .. } in list.moves.iter().take(LISTED_CHANGES_MAX) {
-        println!("  {}: {} -> {} ({reason}): {progress}", name(*partition, metadata), ids(from), ids(to));
+        println!(
+            "  {}: {} -> {} ({reason}): {progress}",
+            partition_name(*partition, metadata),
+            ids(from),
+            ids(to)
+        );
     }
     if move_count > LISTED_CHANGES_MAX {
         println!("  and {} more", move_count - LISTED_CHANGES_MAX);
     }
 }
 
-fn name(partition: PartitionId, metadata: &Metadata) -> String {
+fn partition_name(partition: PartitionId, metadata: &Metadata) -> String {
     let topic = metadata.topic(partition.topic).map_or("?", |topic| &topic.spec.name);
     format!("{topic}/{}", partition.number)
 }
@@ -223,7 +228,12 @@ fn print_planned(new_plan: &Plan, metadata: &Metadata) {
         println!("not satisfied: {unsatisfied}");
     }
     for change in changes.iter().take(LISTED_CHANGES_MAX) {
-        println!("  {}: {} -> {}", name(change.partition, metadata), ids(&change.from), ids(&change.to));
+        println!(
+            "  {}: {} -> {}",
+            partition_name(change.partition, metadata),
+            ids(&change.from),
+            ids(&change.to)
+        );
     }
     if changes.len() > LISTED_CHANGES_MAX {
         println!("  and {} more", changes.len() - LISTED_CHANGES_MAX);

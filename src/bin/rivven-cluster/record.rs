@@ -2,7 +2,7 @@
 
 use rivven_cluster::quic::Recorded;
 
-use crate::access::DEFAULT_TIMEOUT;
+use crate::connection::DEFAULT_TIMEOUT;
 use crate::output::Failure;
 use crate::target::{Target, TargetOptions};
 use crate::waiting::with_wait_notice;
@@ -19,7 +19,7 @@ pub struct Options {
 
 pub async fn record(Options { target }: &Options) -> Result<(), Failure> {
     let Target { client, address, .. } =
-        target.open(target.access.timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
+        target.open(target.connection.timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
     let awaited = format!("{address} to write its recording");
     let Recorded { path, steps, bytes } = with_wait_notice(&awaited, client.write_flight(&address)).await?;
     client.close();

@@ -15,7 +15,7 @@ use rivven_cluster::quic::Authority;
 use rivven_cluster::quic::system_entropy;
 
 use crate::confirm::confirm_by_name;
-use crate::offline::input;
+use crate::offline::open_backup_input;
 use crate::output::Failure;
 use crate::recover::{NEXT_STEPS, explain};
 use crate::{file, join, values};
@@ -71,16 +71,16 @@ const ONLY_IF_ALL_ARE_LOST: &str =
     "Restore a backup only if all nodes are lost. If one survives, run `recover` on it instead.";
 
 pub fn restore(options: &Options) -> Result<(), Failure> {
-    let config =
+    let config_path =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
-    let Some(backup_path) = &options.from else { return abandon(&config) };
-    let existing_file = if config.exists() { Some(NodeFile::read(&config)?) } else { None };
-    let keep_from_starting = || mark_unfinished(options, &config, existing_file.as_ref());
+    let Some(backup_path) = &options.from else { return abandon(&config_path) };
+    let existing_file = if config_path.exists() { Some(NodeFile::read(&config_path)?) } else { None };
+    let keep_from_starting = || mark_unfinished(options, &config_path, existing_file.as_ref());
     // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
     if options.yes {
         keep_from_starting();
     }
-    match confirm_and_restore(options, backup_path, &config, existing_file.as_ref()) {
+    match confirm_and_restore(options, backup_path, &config_path, existing_file.as_ref()) {
         Ok(Outcome::Restored) => Ok(()),
         Ok(Outcome::Declined) => Err(Failure("nothing was changed".to_owned())),
         Err(Failure(reason)) => Err(Failure(match keep_from_starting() {
@@ -96,28 +96,34 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
 /// Keeps the node from starting without data. Returns its data directory if that is marked now.
 ///
 /// An error here is either reported by the restore itself, or says less than the error of the restore.
-fn mark_unfinished(options: &Options, config: &Path, existing_file: Option<&NodeFile>) -> Option<PathBuf> {
+fn mark_unfinished(
+    options: &Options,
+    config_path: &Path,
+    existing_file: Option<&NodeFile>,
+) -> Option<PathBuf> {
     if let Some(file) = existing_file {
         let is_marked = file.begin_restore().ok()?;
         return is_marked.then(|| file.runnable.data_dir.clone());
     }
     // Without a CA, `init` is the next step.
-    let has_authority = options.authority.is_some() || config.with_file_name("authority").exists();
-    if !config.ends_with("node.yaml") || !has_authority {
+    let has_authority = options.authority.is_some() || config_path.with_file_name("authority").exists();
+    if !config_path.ends_with("node.yaml") || !has_authority {
         return None;
     }
-    let is_marked = folder_of(config).ok()?.begin_restore().ok()?;
-    is_marked.then(|| config.with_file_name("data"))
+    let is_marked = folder_of(config_path).ok()?.begin_restore().ok()?;
+    is_marked.then(|| config_path.with_file_name("data"))
 }
 
-fn abandon(config: &Path) -> Result<(), Failure> {
-    let (is_abandoned, data_dir) =
-        if config.ends_with("node.yaml") && !config.exists() && config.with_file_name("data").exists() {
-            (folder_of(config)?.abandon_restore()?, config.with_file_name("data"))
-        } else {
-            let file = file::read(config)?;
-            (file.abandon_restore()?, file.runnable.data_dir)
-        };
+fn abandon(config_path: &Path) -> Result<(), Failure> {
+    let (is_abandoned, data_dir) = if config_path.ends_with("node.yaml")
+        && !config_path.exists()
+        && config_path.with_file_name("data").exists()
+    {
+        (folder_of(config_path)?.abandon_restore()?, config_path.with_file_name("data"))
+    } else {
+        let file = file::read(config_path)?;
+        (file.abandon_restore()?, file.runnable.data_dir)
+    };
     let data_dir = data_dir.display();
     if is_abandoned {
         println!(
@@ -130,8 +136,8 @@ fn abandon(config: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn folder_of(config: &Path) -> Result<NodeFolder, Failure> {
-    Ok(NodeFolder::open(config.parent().unwrap_or(config))?)
+fn folder_of(config_path: &Path) -> Result<NodeFolder, Failure> {
+    Ok(NodeFolder::open(config_path.parent().unwrap_or(config_path))?)
 }
 
 enum Outcome {
@@ -142,13 +148,13 @@ enum Outcome {
 fn confirm_and_restore(
     options: &Options,
     backup_path: &Path,
-    config: &Path,
+    config_path: &Path,
     existing_file: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
     let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
-    let configured_node = if options.sets_node_up() { None } else { existing_file };
+    let configured_node = if options.sets_up_whole_node() { None } else { existing_file };
     let open_backup = || {
-        let input = BufReader::new(input(backup_path).map_err(|error| input_error(&error))?);
+        let input = BufReader::new(open_backup_input(backup_path).map_err(|error| input_error(&error))?);
         let backup = Backup::read(input).map_err(|error| input_error(&error))?;
         backup.check_database()?;
         let backup = if options.independent { backup.independent(system_entropy()?) } else { backup };
@@ -159,7 +165,7 @@ fn confirm_and_restore(
     };
     let backup = open_backup()?;
     let owner = backup.owner().clone();
-    check_target(options, config, existing_file, &backup)?;
+    check_target(options, config_path, existing_file, &backup)?;
     let advice = if options.independent { None } else { Some(ONLY_IF_ALL_ARE_LOST) };
     let recovery_at_start = backup.survivor()?;
     if backup_path.is_file() && backup_path != Path::new("-") {
@@ -177,7 +183,7 @@ fn confirm_and_restore(
     }
     let restore_result = match configured_node {
         Some(file) => file.restore_backup(backup),
-        None => folder_of(config)?.restore(backup, &options.to_restore_options()),
+        None => folder_of(config_path)?.restore(backup, &options.to_restore_options()),
     };
     let contents = restore_result.map_err(|error| {
         let is_input_error =
@@ -189,13 +195,13 @@ fn confirm_and_restore(
         owner.node, contents.last
     );
     if configured_node.is_none() {
-        let address = NodeFile::read(config)?.runnable.advertise_address;
+        let address = NodeFile::read(config_path)?.runnable.advertise_address;
         println!(
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
-            config.display()
+            config_path.display()
         );
-        warn_of_missing_root(config);
-    } else if !file::operator(config).with_extension("pem").exists() {
+        warn_of_missing_root(config_path);
+    } else if !file::operator(config_path).with_extension("pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
              up the whole node, empty the data directory and repeat this with --authority."
@@ -206,13 +212,13 @@ fn confirm_and_restore(
         .policy()
         .is_some_and(|policy| policy.revocations().any(|revocation| *revocation == operator_revocation))
     {
-        warn_of_revoked_operator(config);
+        warn_of_revoked_operator(config_path);
     }
     Ok(Outcome::Restored)
 }
 
-fn warn_of_revoked_operator(config: &Path) {
-    match CertificateId::read(&file::operator(config).with_extension("pem")) {
+fn warn_of_revoked_operator(config_path: &Path) {
+    match CertificateId::read(&file::operator(config_path).with_extension("pem")) {
         Ok((_, name)) if name.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {name}.")
         }
@@ -224,9 +230,9 @@ fn warn_of_revoked_operator(config: &Path) {
 }
 
 /// Warns if the restored node trusts nothing but an intermediate CA.
-fn warn_of_missing_root(config: &Path) {
-    let authority = config.with_file_name("authority");
-    let trusted_ca_path = config.with_file_name("ca.pem");
+fn warn_of_missing_root(config_path: &Path) {
+    let authority = config_path.with_file_name("authority");
+    let trusted_ca_path = config_path.with_file_name("ca.pem");
     let trusts_only_own_ca =
         std::fs::read(&trusted_ca_path).ok() == std::fs::read(authority.join("ca.pem")).ok();
     if trusts_only_own_ca && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
@@ -241,14 +247,14 @@ fn warn_of_missing_root(config: &Path) {
 /// Checks what can be checked before the confirmation.
 fn check_target(
     options: &Options,
-    config: &Path,
+    config_path: &Path,
     existing_file: Option<&NodeFile>,
     backup: &Backup<impl Read>,
 ) -> Result<(), Failure> {
-    if (existing_file.is_none() || options.sets_node_up()) && !config.ends_with("node.yaml") {
+    if (existing_file.is_none() || options.sets_up_whole_node()) && !config_path.ends_with("node.yaml") {
         let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
                       existing file with --config, and omit --authority, --address and --metrics";
-        return Err(Failure(format!("{}: {advice}", config.display())));
+        return Err(Failure(format!("{}: {advice}", config_path.display())));
     }
     let can_use_backup_address = !options.independent && backup.address().is_some();
     if existing_file.is_none() && options.address.is_none() && !can_use_backup_address {
@@ -264,7 +270,7 @@ fn check_target(
 
 impl Options {
     /// Returns whether an option asks for more than an existing configuration file provides.
-    fn sets_node_up(&self) -> bool {
+    fn sets_up_whole_node(&self) -> bool {
         self.authority.is_some() || self.address.is_some() || self.metrics.is_some()
     }
 

@@ -7,7 +7,7 @@ use rivven_cluster::quic::Client;
 use rivven_cluster::session::{Release, SessionSelector};
 use serde_json::{Value, json};
 
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
 /// List and end sessions, with their locks and ephemeral keys.
@@ -24,7 +24,7 @@ enum Action {
     /// List sessions, each with its owner, its locks and its keys.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Only the sessions of a name, such as `shop.client`, or the one with an ID.
         #[arg(value_name = "NAME|ID", value_parser = selector)]
         selector: Option<SessionSelector>,
@@ -37,7 +37,7 @@ enum Action {
     /// The client can open new sessions, unless you revoke it first.
     End {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// All sessions of a name, such as `shop.client`, or the one with an ID.
         #[arg(value_name = "NAME|ID", value_parser = selector)]
         selector: SessionSelector,
@@ -55,8 +55,8 @@ fn selector(text: &str) -> Result<SessionSelector, String> {
 }
 
 pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
-    let (Action::List { access, .. } | Action::End { access, .. }) = action;
-    let client = access.as_operator().client()?;
+    let (Action::List { connection, .. } | Action::End { connection, .. }) = action;
+    let client = connection.as_operator().client()?;
     match action {
         Action::List { selector, json, .. } => {
             let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::access::DEFAULT_TIMEOUT;
+use crate::connection::DEFAULT_TIMEOUT;
 use crate::output::Failure;
 use crate::target::{Target, TargetOptions};
 use crate::waiting::with_wait_notice;
@@ -21,7 +21,7 @@ pub struct Options {
 }
 
 pub async fn snapshot(Options { target }: &Options) -> Result<(), Failure> {
-    let time_limit = target.access.timeout;
+    let time_limit = target.connection.timeout;
     let Target { client, address, .. } = target.open(time_limit.unwrap_or(DEFAULT_TIMEOUT)).await?;
     let awaited = format!("{address} to write its snapshot");
     let index =

@@ -19,7 +19,7 @@ use crate::target::{Target, TargetOptions};
 use crate::waiting::with_wait_notice;
 
 /// Default of `--timeout`.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -40,7 +40,7 @@ pub struct Options {
 }
 
 pub async fn status(options: &Options) -> Result<(), Failure> {
-    let wait_limit = options.target.access.timeout.unwrap_or(TIMEOUT);
+    let wait_limit = options.target.connection.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let Target { client, address, data_dir } = options.target.open(wait_limit).await?;
     let mut last_error = "it does not answer".to_owned();
     let status = timeout(wait_limit, async {
@@ -215,13 +215,13 @@ fn print_machine(machine_status: &MachineStatus) {
     for conflict in &machine_status.address_conflicts {
         println!("           ATTENTION: {conflict}");
     }
-    if let Some(difference) = &machine_status.difference {
-        println!("           ATTENTION: {difference}");
+    if let Some(divergence) = &machine_status.difference {
+        println!("           ATTENTION: {divergence}");
     }
 }
 
 /// Formats the initial members of a cluster as `1, 2, 3`.
-fn ids(voters: &VoterSet) -> String {
+fn format_voters(voters: &VoterSet) -> String {
     let ids: Vec<String> = voters.voters().iter().map(ToString::to_string).collect();
     ids.join(", ")
 }
@@ -231,17 +231,17 @@ pub fn describe_formation(formation: &FormationState) -> String {
     match formation {
         FormationState::Fresh => "not formed: waiting for all peers".to_owned(),
         FormationState::Pledged(voters) => {
-            format!("not formed: waiting for the initial members ({}) to agree", ids(voters))
+            format!("not formed: waiting for the initial members ({}) to agree", format_voters(voters))
         }
-        FormationState::Formed(voters) => format!("formed (initial members: {})", ids(voters)),
+        FormationState::Formed(voters) => format!("formed (initial members: {})", format_voters(voters)),
         FormationState::Joined { cluster, .. } => {
-            format!("formed (initial members: {}); this node joined later", ids(cluster))
+            format!("formed (initial members: {}); this node joined later", format_voters(cluster))
         }
         FormationState::Joining { cluster, repairs: false, .. } => {
-            format!("joining: waiting to be admitted (initial members: {})", ids(cluster))
+            format!("joining: waiting to be admitted (initial members: {})", format_voters(cluster))
         }
         FormationState::Joining { cluster, repairs: true, .. } => {
-            format!("disk damaged: waiting to rejoin (initial members: {})", ids(cluster))
+            format!("disk damaged: waiting to rejoin (initial members: {})", format_voters(cluster))
         }
         FormationState::Damaged => "disk damaged: waiting for a member of its cluster".to_owned(),
         FormationState::Removed => "removed: the id of this node must not be used again".to_owned(),

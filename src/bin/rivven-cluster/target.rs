@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::quic::Client;
 
-use crate::access::{Access, Cluster, id, ids};
+use crate::connection::{Cluster, ConnectionOptions, id, ids};
 use crate::output::Failure;
 use crate::waiting::with_wait_notice;
 
@@ -14,7 +14,7 @@ use crate::waiting::with_wait_notice;
 #[derive(clap::Args)]
 pub struct TargetOptions {
     #[command(flatten)]
-    pub access: Access,
+    pub connection: ConnectionOptions,
     /// Node to ask, by ID or as host:port [default: the node of the configuration file].
     #[arg(long, value_name = "ID|ADDRESS", value_parser = parse)]
     node: Option<NodeSelector>,
@@ -44,7 +44,7 @@ pub struct Target {
 impl TargetOptions {
     /// Opens a client with this timeout, and finds the address of the node.
     pub async fn open(&self, timeout: Duration) -> Result<Target, Failure> {
-        let cluster = self.access.cluster()?;
+        let cluster = self.connection.cluster()?;
         let client = cluster.open(&cluster.credentials, timeout)?;
         let address = self.address(&cluster, &client).await?;
         let data_dir = match cluster.node {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_cluster::quic::{Authority, Client, TokenStatus};
 use tokio::time::sleep;
 
-use crate::access::{Access, ids};
+use crate::connection::{ConnectionOptions, ids};
 use crate::output::{Failure, print_json};
 use crate::values;
 
@@ -29,7 +29,7 @@ enum Action {
     /// Create and print a token. Anyone who has it can add a full member.
     Create {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Number of nodes that can join with the token.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         uses: u32,
@@ -40,7 +40,7 @@ enum Action {
     /// List the tokens, without their secrets.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -48,14 +48,14 @@ enum Action {
     /// Revoke a token. Nodes that have already joined with it remain members.
     Revoke {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// ID of the token, from `token list`.
         id: String,
     },
     /// Sign the certificates of waiting nodes, for a cluster in which no node has the CA key.
     Sign {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Directory that contains ca.pem and ca.key.
         #[arg(long, value_name = "DIR")]
         authority: PathBuf,
@@ -66,11 +66,11 @@ enum Action {
 }
 
 pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
-    let (Action::Create { access, .. }
-    | Action::List { access, .. }
-    | Action::Revoke { access, .. }
-    | Action::Sign { access, .. }) = action;
-    let client = access.as_operator().client()?;
+    let (Action::Create { connection, .. }
+    | Action::List { connection, .. }
+    | Action::Revoke { connection, .. }
+    | Action::Sign { connection, .. }) = action;
+    let client = connection.as_operator().client()?;
     match action {
         Action::Create { uses, ttl, .. } => {
             println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)

@@ -58,7 +58,7 @@ pub struct Attackers {
 impl Attackers {
     /// Starts the attack on all nodes.
     pub fn start(cluster: &Cluster, attack: Attack) -> Result<Attackers, Failure> {
-        let (certificate, key) = cluster.client_files("attacker")?;
+        let (certificate, key) = cluster.issue_client_files("attacker")?;
         let certificate_and_key =
             (attack != Attack::Strangers).then_some((certificate.as_path(), key.as_path()));
         let config = config(&cluster.directory().join("ca.pem"), certificate_and_key)?;

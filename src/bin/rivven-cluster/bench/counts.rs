@@ -103,18 +103,18 @@ pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Opt
 
 impl Tools {
     async fn find(directory: &Path) -> Result<Tools, Failure> {
-        let perf_trial = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
-        if let Err(failure) = &perf_trial {
+        let perf_result = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
+        if let Err(failure) = &perf_result {
             eprintln!("warning: {failure}; to count events in the kernel, install perf and run as root");
         }
         let callgrind = Callgrind::new(directory).await;
         if let Err(failure) = &callgrind {
             eprintln!("warning: {failure}; to count instructions and allocations, install Valgrind");
         }
-        if perf_trial.is_err() && callgrind.is_err() {
+        if perf_result.is_err() && callgrind.is_err() {
             return Err(Failure("--counts needs perf or Valgrind".to_owned()));
         }
-        Ok(Tools { has_perf: perf_trial.is_ok(), callgrind: callgrind.ok() })
+        Ok(Tools { has_perf: perf_result.is_ok(), callgrind: callgrind.ok() })
     }
 
     async fn count(
@@ -156,14 +156,14 @@ async fn count_rows(
     cluster: &mut Cluster,
     callgrind: Option<&Callgrind>,
     options: &Options,
-    rows: &mut [Counts],
+    row_counts: &mut [Counts],
 ) -> Result<(), Failure> {
     cluster.wait_for_leader().await?;
-    let process_ids = cluster.processes();
+    let process_ids = cluster.process_ids();
     if let Some(callgrind) = callgrind {
         callgrind.send(&process_ids, "instrumentation on").await?;
     }
-    for ((workload, clients), counts) in options.rows().into_iter().zip(rows) {
+    for ((workload, clients), counts) in options.rows().into_iter().zip(row_counts) {
         // The keep-alive packets of unused connections would count as work.
         let mut load =
             connect(cluster, options.connections.min(usize::try_from(clients)?), KEY_COUNT).await?;
@@ -234,14 +234,14 @@ impl fmt::Display for Row {
             Some(value) => format!("{value:>14.0}"),
             None => format!("{:>14}", "-"),
         };
-        let own_value = self.counts.columns();
-        writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own_value.map(format_cell).concat())?;
+        let own_values = self.counts.columns();
+        writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own_values.map(format_cell).concat())?;
         let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
         let ratio = |own_value: Option<f64>, other: Option<f64>| {
             let ratio = own_value? / other?;
             ratio.is_finite().then_some(ratio)
         };
-        let ratios = own_value.into_iter().zip(other).map(|(own_value, other)| ratio(own_value, other));
+        let ratios = own_values.into_iter().zip(other).map(|(own_value, other)| ratio(own_value, other));
         writeln!(f, "{:<20}{}", "  other build", other.map(format_cell).concat())?;
         writeln!(f, "{:<20}{}", "  ratio", ratios.map(format_cell).collect::<String>())
     }

@@ -130,17 +130,22 @@ impl Load {
                 Ok::<(), Failure>(())
             });
         }
-        finish(callers).await
+        join_callers(callers).await
     }
 
-    /// Runs `clients` callers. The first run with a topic creates it before the callers start.
-    pub async fn run(&mut self, workload: Workload, clients: u64, plan: Plan) -> Result<Measured, Failure> {
+    /// Runs `caller_count` callers. The first run with a topic creates it before the callers start.
+    pub async fn run(
+        &mut self,
+        workload: Workload,
+        caller_count: u64,
+        plan: Plan,
+    ) -> Result<Measured, Failure> {
         self.prepare(workload).await?;
         self.run_count += 1;
         let pacer = Pacer::start(plan);
         let mut callers = JoinSet::new();
         let tally = Tally::new()?;
-        for caller_index in 0..clients {
+        for caller_index in 0..caller_count {
             let pacer = Arc::clone(&pacer);
             let tally = tally.clone();
             let rng = self.entropy.child("run", self.run_count).stream("caller", caller_index);
@@ -167,11 +172,18 @@ impl Load {
                 }
                 Workload::Consume { partitions } => {
                     let manager = item_for_caller(&self.managers, caller_index)?;
-                    callers.spawn(consume(manager, topic(workload), partitions, caller_index, pacer, tally));
+                    callers.spawn(consume(
+                        manager,
+                        topic_name(workload),
+                        partitions,
+                        caller_index,
+                        pacer,
+                        tally,
+                    ));
                 }
             }
         }
-        finish(callers).await?;
+        join_callers(callers).await?;
         Ok(Measured { elapsed: pacer.began.elapsed(), completed: tally.finish()? })
     }
 
@@ -192,8 +204,8 @@ impl Load {
         }
         let mut producers = Vec::new();
         for manager in &self.managers {
-            manager.create_topic(NewTopic::new(topic(workload), partitions)).await?;
-            let producer = Producer::new(manager.clone(), topic(workload), ProducerSettings::default());
+            manager.create_topic(NewTopic::new(topic_name(workload), partitions)).await?;
+            let producer = Producer::new(manager.clone(), topic_name(workload), ProducerSettings::default());
             producers.push(Arc::new(producer));
         }
         if matches!(workload, Workload::Consume { .. }) {
@@ -213,12 +225,12 @@ fn item_for_caller<T: Clone>(items: &[T], caller: u64) -> Result<T, Failure> {
 }
 
 /// Returns the name of the topic. Names of topics contain no slash.
-fn topic(workload: Workload) -> String {
+fn topic_name(workload: Workload) -> String {
     workload.to_string().replace('/', "-")
 }
 
 /// Waits until all callers have ended, or one has failed.
-async fn finish(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
+async fn join_callers(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
     while let Some(joined) = callers.join_next().await {
         let caller_result = joined?;
         caller_result?;
@@ -259,7 +271,7 @@ async fn produce(
     let mut now = Instant::now();
     while let Some(sent_at) = pacer.next(now).await? {
         let partition = rng.below(partition_count.into());
-        send(&producer, partition, &mut rng).await?;
+        send_record(&producer, partition, &mut rng).await?;
         now = tally.record_request(sent_at, 1)?;
     }
     Ok(())
@@ -316,22 +328,22 @@ async fn write_records(
         let mut rng = entropy.stream("records", caller_index);
         callers.spawn(async move {
             for record_index in (caller_index..RECORD_COUNT).step_by(usize::try_from(PRELOAD_CALLERS)?) {
-                send(&producer, record_index % u64::from(partition_count), &mut rng).await?;
+                send_record(&producer, record_index % u64::from(partition_count), &mut rng).await?;
             }
             Ok::<(), Failure>(())
         });
     }
-    finish(callers).await
+    join_callers(callers).await
 }
 
-async fn send(producer: &Producer, partition: u64, rng: &mut Stream) -> Result<(), Failure> {
-    let record = Record { key: None, value: value(rng) };
+async fn send_record(producer: &Producer, partition: u64, rng: &mut Stream) -> Result<(), Failure> {
+    let record = Record { key: None, value: random_value(rng) };
     producer.send_to(u32::try_from(partition)?, record).await?;
     Ok(())
 }
 
 async fn write(client: &Client, key_index: u64, rng: &mut Stream) -> Result<(), Failure> {
-    let command = Command::Put { key: key_name(key_index), value: value(rng) };
+    let command = Command::Put { key: key_name(key_index), value: random_value(rng) };
     client.propose(command.encode()).await?;
     Ok(())
 }
@@ -344,7 +356,7 @@ async fn read(client: &Client, key_index: u64) -> Result<(), Failure> {
 }
 
 /// Draws a value of random bytes.
-fn value(rng: &mut Stream) -> Bytes {
+fn random_value(rng: &mut Stream) -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
     rng.fill(&mut value);
     value.into()

@@ -115,7 +115,7 @@ struct Usage {
 impl Usage {
     async fn measure(cluster: &Cluster, operator: &Client) -> Result<Usage, Failure> {
         let mut usage = Usage {
-            node_cpu_seconds: machine::cpu_seconds_of(&cluster.processes())?,
+            node_cpu_seconds: machine::cpu_seconds_of(&cluster.process_ids())?,
             client_cpu_seconds: machine::own_cpu_seconds()?,
             syncs: 0,
             snapshots: 0,

@@ -73,7 +73,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
     // The processes are stopped even after a failure.
     let mut result = run(&mut cluster, options).await;
     if let Some(directory) = &options.flights {
-        result = result.and(copy_flights(&cluster, directory).await);
+        result = result.and(copy_flight_recordings(&cluster, directory).await);
     }
     cluster.stop().await;
     result?;
@@ -82,7 +82,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
 }
 
 /// Makes each node save its last inputs, and copies the files.
-async fn copy_flights(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
+async fn copy_flight_recordings(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(directory)?;
     for (node, address) in cluster.addresses_by_node() {
@@ -163,14 +163,14 @@ async fn kill_leader(
     leader: &ElectedLeader,
     bar: &ProgressBar,
 ) -> Result<Failover, Failure> {
-    let prober = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
+    let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let survivors = cluster.addresses_by_node().into_iter().filter(|(node, _)| *node != leader.node);
     let survivors = survivors.map(|(_, name)| name).collect();
     cluster.discard_events();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
     print_above_bar(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
-    let probe = tokio::spawn(first_commit(prober, survivors, leader.term));
+    let probe = tokio::spawn(wait_for_first_commit(probe_client, survivors, leader.term));
     let detected_at = wait_for_campaign(cluster).await?;
     let new_leader = wait_for_leader_after(cluster, leader.term).await?;
     let committed_at = with_step_timeout("a commit after the election", probe).await??;
@@ -216,7 +216,7 @@ async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
 /// Asks the survivors in turn until one commits a command in a term after `previous_term`.
 ///
 /// It ignores hints about the leader: until a new one is elected, the survivors name the killed one.
-async fn first_commit(client: Client, survivors: Vec<PeerName>, previous_term: Term) -> Instant {
+async fn wait_for_first_commit(client: Client, survivors: Vec<PeerName>, previous_term: Term) -> Instant {
     let command = kv::Command::Put { key: "demo/probe".into(), value: "".into() }.encode();
     loop {
         for survivor in &survivors {

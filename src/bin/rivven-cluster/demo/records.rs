@@ -66,7 +66,7 @@ struct Acknowledged {
     partition: u32,
     caller: u64,
     /// Serial number of the record, which is also its value.
-    number: u64,
+    serial_number: u64,
     offset: Offset,
 }
 
@@ -178,15 +178,15 @@ async fn produce(
 ) -> Result<(), Failure> {
     let partition = u32::try_from(caller % u64::from(PARTITION_COUNT))?;
     loop {
-        let number = next_record_number.fetch_add(1, Ordering::Relaxed);
-        if number >= plan.records * plan.rounds {
+        let serial_number = next_record_number.fetch_add(1, Ordering::Relaxed);
+        if serial_number >= plan.records * plan.rounds {
             return Ok(());
         }
         if plan.rounds > 1 {
             tokio::time::sleep(SEND_INTERVAL).await;
         }
         let sent_at = tokio::time::Instant::now();
-        let record = Record { key: None, value: number.to_string().into() };
+        let record = Record { key: None, value: serial_number.to_string().into() };
         let send_result = producer.send_to(partition, record).await;
         let mut results = lock(&results);
         results.slowest_latency = results.slowest_latency.max(sent_at.elapsed());
@@ -195,9 +195,9 @@ async fn produce(
                 let offset = send_result
                     .offset
                     .ok_or_else(|| audit_failure("a record was acknowledged without an offset"))?;
-                results.acknowledged.push(Acknowledged { partition, caller, number, offset });
+                results.acknowledged.push(Acknowledged { partition, caller, serial_number, offset });
             }
-            Err(ProduceFailure::Unknown(_)) => results.unknown.push(number),
+            Err(ProduceFailure::Unknown(_)) => results.unknown.push(serial_number),
             Err(error) => return Err(error.into()),
         }
         bar.inc(1);
@@ -233,7 +233,7 @@ async fn audit(
         }
     }
     let mut last_offset_by_caller = SortedMap::new();
-    for Acknowledged { partition, caller, number, offset } in &results.acknowledged {
+    for Acknowledged { partition, caller, serial_number: number, offset } in &results.acknowledged {
         if locations_by_value.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
             return Err(audit_failure(&format!(
                 "record {number} is not at offset {offset} of partition {partition}"
@@ -271,8 +271,8 @@ async fn read_replica(
             return Ok(log);
         }
         let consume = Consume { from, bytes: 1 << 20, wait: Duration::from_millis(100), from_anybody: true };
-        let partition_request = PartitionRequest::Consume(consume);
-        match client.request(address, Request::Ask { partition, epoch: None, ask: partition_request }).await {
+        let consume_request = PartitionRequest::Consume(consume);
+        match client.request(address, Request::Ask { partition, epoch: None, ask: consume_request }).await {
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {
                 for batch in batches {
                     let indexed_records = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);

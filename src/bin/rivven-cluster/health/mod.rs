@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::json::ProblemJson;
 use self::survey::{Survey, Surveyor};
-use crate::access::{Access, id};
+use crate::connection::{ConnectionOptions, id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::waiting::with_wait_notice;
@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 #[command(mut_arg("timeout", |arg| arg.help("Time to wait for a leader [default: 5s], or with --wait for the condition [default: 5m]")))]
 pub struct Options {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Succeed only if stopping this node costs neither the quorum nor the `min_in_sync` of a partition.
     #[arg(long, value_name = "NODE")]
     can_stop: Option<u64>,
@@ -78,17 +78,17 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
         (None, Some(failures)) => Condition::Tolerates(failures),
         (None, None) => Condition::Healthy,
     };
-    let timeout = options.access.timeout;
+    let timeout = options.connection.timeout;
     if options.watch {
-        let surveyor = Surveyor::open(&options.access, timeout.unwrap_or(WATCH_TIMEOUT))?;
+        let surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(WATCH_TIMEOUT))?;
         return watch::watch(surveyor, options.json).await;
     }
     let survey = if options.wait {
         let time_limit = timeout.unwrap_or(WAIT_TIMEOUT);
-        let surveyor = Surveyor::open(&options.access, time_limit.min(TIMEOUT))?;
+        let surveyor = Surveyor::open(&options.connection, time_limit.min(TIMEOUT))?;
         with_wait_notice(&condition.description(), wait(surveyor, condition, time_limit)).await?
     } else {
-        let mut surveyor = Surveyor::open(&options.access, timeout.unwrap_or(TIMEOUT))?;
+        let mut surveyor = Surveyor::open(&options.connection, timeout.unwrap_or(TIMEOUT))?;
         let survey = with_wait_notice("all members to answer", surveyor.survey()).await?;
         surveyor.close();
         survey

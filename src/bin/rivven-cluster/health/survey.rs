@@ -9,8 +9,8 @@ use rivven_cluster::quic::{Client, ClientError, ClusterHealth, MemberHealth};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::access::Access;
 use crate::clock::unix_now;
+use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 
 /// The answers of one round.
@@ -60,10 +60,10 @@ pub struct Placement {
 
 impl Surveyor {
     /// Opens a client that waits this long for a leader.
-    pub fn open(access: &Access, timeout: Duration) -> Result<Surveyor, Failure> {
-        let cluster = access.cluster()?;
+    pub fn open(connection: &ConnectionOptions, timeout: Duration) -> Result<Surveyor, Failure> {
+        let cluster = connection.cluster()?;
         Ok(Surveyor {
-            client: access.client_with_default_timeout(timeout)?.with_timeout(timeout),
+            client: connection.client_with_default_timeout(timeout)?.with_timeout(timeout),
             cluster: cluster.credentials.identity().cluster.clone(),
             certificate_expires_at: cluster.credentials.expires(),
             addresses: cluster.addresses,

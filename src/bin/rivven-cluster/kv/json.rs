@@ -224,33 +224,37 @@ impl Encoding {
 
     /// Returns a key with its value.
     pub fn key(self, (key, entry): &(Bytes, Entry)) -> Key {
-        Key { key: self.encode(key), stored: self.stored(entry), version: None }
+        Key { key: self.encode(key), stored: self.entry_json(entry), version: None }
     }
 
     /// Returns a key without its value.
     pub fn key_only(self, (key, entry): &(Bytes, Entry)) -> Key {
-        Key { key: self.encode(key), stored: EntryJson { value: None, ..self.stored(entry) }, version: None }
+        Key {
+            key: self.encode(key),
+            stored: EntryJson { value: None, ..self.entry_json(entry) },
+            version: None,
+        }
     }
 
     /// Returns a change of a key.
     pub fn change_json(self, change: &Change<Entry>) -> ChangeJson {
-        let stored = |entry: &Option<Entry>| entry.as_ref().map(|entry| self.stored(entry));
-        let before = stored(&change.before);
-        let after = stored(&change.after);
+        let to_json = |entry: &Option<Entry>| entry.as_ref().map(|entry| self.entry_json(entry));
+        let before = to_json(&change.before);
+        let after = to_json(&change.after);
         ChangeJson { at: change.at, key: self.encode(&change.key), before, after }
     }
 
     /// Returns the result of a transaction.
     pub fn transaction_result(self, transacted: &Transacted) -> Result<TransactionResult, Failure> {
         let outcomes: Result<Vec<OperationResult>, Failure> =
-            transacted.outcomes.iter().map(|outcome| self.effect(outcome)).collect();
+            transacted.outcomes.iter().map(|outcome| self.operation_result(outcome)).collect();
         Ok(TransactionResult { is_met: transacted.is_met, at: transacted.at, outcomes: outcomes? })
     }
 
-    fn effect(self, outcome: &Outcome) -> Result<OperationResult, Failure> {
+    fn operation_result(self, outcome: &Outcome) -> Result<OperationResult, Failure> {
         Ok(match outcome {
             Outcome::Put(before) => {
-                OperationResult::Put { before: before.as_ref().map(|entry| self.stored(entry)) }
+                OperationResult::Put { before: before.as_ref().map(|entry| self.entry_json(entry)) }
             }
             Outcome::Deleted(count) => OperationResult::Delete { count: *count },
             Outcome::Scanned(page) => OperationResult::Get {
@@ -265,7 +269,7 @@ impl Encoding {
         })
     }
 
-    fn stored(self, entry: &Entry) -> EntryJson {
+    fn entry_json(self, entry: &Entry) -> EntryJson {
         let Entry { value, created, modified, session } = entry;
         let value = Some(self.encode(value));
         EntryJson { value, created: *created, modified: *modified, session: *session }

@@ -24,8 +24,8 @@ pub use self::format::{EXIT_ABSENT, bytes, print_bytes};
 use self::json::TRANSACTION_HELP;
 use self::keys::Keys;
 use self::read::Pages;
-use crate::access::Access;
 use crate::confirm::Confirmation;
+use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 
 /// Read, write and watch keys in the key-value store.
@@ -41,7 +41,7 @@ enum Action {
     #[command(override_usage = "rivven-cluster kv get [OPTIONS] <KEY|--prefix <PREFIX>>")]
     Get {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
@@ -55,7 +55,7 @@ enum Action {
     /// Set the value of a key.
     Put {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// The key.
         key: OsString,
         /// The value, or `-` to read it unchanged from standard input.
@@ -77,7 +77,7 @@ enum Action {
     #[command(override_usage = "rivven-cluster kv delete [OPTIONS] <KEY|--prefix <PREFIX>>")]
     Delete {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
@@ -91,7 +91,7 @@ enum Action {
     #[command(mut_arg("key", |key| key.hide(true)))]
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         keys: Option<Keys>,
         #[command(flatten)]
@@ -115,7 +115,7 @@ enum Action {
     #[command(override_usage = "rivven-cluster kv watch [OPTIONS] <KEY|--prefix <PREFIX>>")]
     Watch {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         keys: Keys,
         /// Start after this log index [default: at the next change].
@@ -128,7 +128,7 @@ enum Action {
     #[command(after_help = TRANSACTION_HELP)]
     Txn {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// JSON file with the transaction, or `-` for standard input. With --base64, its keys and values are Base64.
         file: PathBuf,
         #[command(flatten)]
@@ -139,14 +139,14 @@ enum Action {
 }
 
 impl Action {
-    fn access(&self) -> &Access {
+    fn connection(&self) -> &ConnectionOptions {
         match self {
-            Action::Get { access, .. }
-            | Action::Put { access, .. }
-            | Action::Delete { access, .. }
-            | Action::List { access, .. }
-            | Action::Watch { access, .. }
-            | Action::Txn { access, .. } => access,
+            Action::Get { connection, .. }
+            | Action::Put { connection, .. }
+            | Action::Delete { connection, .. }
+            | Action::List { connection, .. }
+            | Action::Watch { connection, .. }
+            | Action::Txn { connection, .. } => connection,
         }
     }
 }
@@ -168,7 +168,7 @@ impl Revision {
 }
 
 pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
-    let client = options.action.access().client()?;
+    let client = options.action.connection().client()?;
     let result = execute(&client, &options.action).await;
     client.close();
     result

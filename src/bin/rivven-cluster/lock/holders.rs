@@ -14,7 +14,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::kv::EXIT_ABSENT;
 use crate::output::{Failure, print_json};
 
@@ -57,8 +57,8 @@ pub async fn publish_description(lease: &Lease, command: &[OsString]) {
 }
 
 /// Prints the holders and waiters of a lock.
-pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
-    let client = access.client()?;
+pub async fn show(connection: &ConnectionOptions, name: &str, json: bool) -> Result<ExitCode, Failure> {
+    let client = connection.client()?;
     let entries: Vec<QueueEntry> =
         client.lock_places(name).await?.into_iter().map(QueueEntry::from).collect();
     client.close();

@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::command::{FORWARDED_SIGNALS, RunningCommand, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
 use self::holders::publish_description;
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 
 use crate::kv::{EXIT_ABSENT, bytes, print_bytes};
 use crate::output::{Failure, print_json};
@@ -75,7 +75,7 @@ const TIMEOUT_HELP: &str = "Time to wait for the cluster to answer [default: 30s
 #[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct LockOptions {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Name of the lock.
     name: String,
     /// Acquire the lock in shared mode, together with other shared holders.
@@ -98,7 +98,7 @@ pub struct LockOptions {
 #[command(after_help = HELP, mut_arg("timeout", |arg| arg.help(TIMEOUT_HELP)))]
 pub struct ElectOptions {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Name of the election.
     name: String,
     /// Value that the leader publishes, such as an address [default: the node's advertise_address].
@@ -118,7 +118,7 @@ pub struct ElectOptions {
 #[derive(clap::Args)]
 struct LeaseOptions {
     /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
-    #[arg(long, default_value = "10s", value_parser = lifetime, value_name = "TIME")]
+    #[arg(long, default_value = "10s", value_parser = parse_ttl, value_name = "TIME")]
     ttl: Duration,
     /// Maximum time to wait for other holders, such as `5m`; `0` fails immediately [default: --timeout, or no limit].
     #[arg(long, value_parser = duration, value_name = "TIME")]
@@ -129,7 +129,7 @@ struct LeaseOptions {
 }
 
 /// Parses the lifetime of a lease.
-fn lifetime(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, String> {
     let (ttl_min, ttl_max) = LIFETIMES;
     match duration(text) {
         Ok(lifetime) if (ttl_min..=ttl_max).contains(&lifetime) => Ok(lifetime),
@@ -165,14 +165,14 @@ impl LockKind {
     }
 
     /// Returns the name of the subcommand.
-    fn command(&self) -> &'static str {
+    fn subcommand(&self) -> &'static str {
         match self {
             LockKind::Lock | LockKind::SharedLock => "lock",
             LockKind::Leadership(_) => "elect",
         }
     }
 
-    async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
+    async fn acquire(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
             LockKind::Lock => lease.lock(name).await,
             LockKind::SharedLock => lease.lock_shared(name).await,
@@ -182,28 +182,28 @@ impl LockKind {
 }
 
 pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
-    let LockOptions { access, name, shared, show, lease_options, command } = options;
+    let LockOptions { connection, name, shared, show, lease_options, command } = options;
     if *show {
-        return holders::show(access, name, lease_options.json).await;
+        return holders::show(connection, name, lease_options.json).await;
     }
     let kind = if *shared { LockKind::SharedLock } else { LockKind::Lock };
-    Ok(to_exit_code(run_under_lock(access, name, &kind, lease_options, command).await))
+    Ok(to_exit_code(run_under_lock(connection, name, &kind, lease_options, command).await))
 }
 
 pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
-    let ElectOptions { access, name, value, show: only_shows_leader, lease_options, command } = options;
+    let ElectOptions { connection, name, value, show: only_shows_leader, lease_options, command } = options;
     if *only_shows_leader {
-        return show(access, name, lease_options.json).await;
+        return show_leader(connection, name, lease_options.json).await;
     }
     let election = async {
         let value = match value {
             Some(value) => bytes(value),
-            None if ClientFile::is_at(&access.config) => {
-                access.cluster()?.credentials.sender().principal.to_string().into()
+            None if ClientFile::is_at(&connection.config) => {
+                connection.cluster()?.credentials.sender().principal.to_string().into()
             }
-            None => crate::file::read(&access.config)?.runnable.advertise_address.to_string().into(),
+            None => crate::file::read(&connection.config)?.runnable.advertise_address.to_string().into(),
         };
-        run_under_lock(access, name, &LockKind::Leadership(value), lease_options, command).await
+        run_under_lock(connection, name, &LockKind::Leadership(value), lease_options, command).await
     };
     Ok(to_exit_code(election.await))
 }
@@ -218,8 +218,8 @@ fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
 }
 
 /// Prints the leader of an election.
-async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
-    let client = access.client()?;
+async fn show_leader(connection: &ConnectionOptions, name: &str, json: bool) -> Result<ExitCode, Failure> {
+    let client = connection.client()?;
     let leader = client.leader(name).await?;
     client.close();
     let Some((value, token)) = leader else {
@@ -236,7 +236,7 @@ async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failu
 
 /// Waits for a lock, runs the command and releases the lock. Returns the exit code.
 async fn run_under_lock(
-    access: &Access,
+    connection: &ConnectionOptions,
     name: &str,
     kind: &LockKind,
     lease_options: &LeaseOptions,
@@ -244,9 +244,9 @@ async fn run_under_lock(
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen(&FORWARDED_SIGNALS)?;
     // As for flock(1), a timeout of 0 means not to wait for other holders.
-    let request_timeout = if access.timeout == Some(Duration::ZERO) { None } else { access.timeout };
-    let client = Access { timeout: request_timeout, ..access.clone() }.client()?;
-    let deadline = lease_options.wait.or(access.timeout).map(|wait| Instant::now() + wait);
+    let request_timeout = if connection.timeout == Some(Duration::ZERO) { None } else { connection.timeout };
+    let client = ConnectionOptions { timeout: request_timeout, ..connection.clone() }.client()?;
+    let deadline = lease_options.wait.or(connection.timeout).map(|wait| Instant::now() + wait);
     let wait_outcome = LockWaiter { client: &client, name, kind, lease_options, command }
         .until_held(deadline, &mut signals)
         .await?;
@@ -258,7 +258,10 @@ async fn run_under_lock(
         }
         WaitOutcome::NotFree => {
             client.close();
-            eprintln!("error: {name:?} is not free; `{} {name:?} --show` lists its holders", kind.command());
+            eprintln!(
+                "error: {name:?} is not free; `{} {name:?} --show` lists its holders",
+                kind.subcommand()
+            );
             return Ok(EXIT_NOT_FREE);
         }
     };
@@ -269,7 +272,7 @@ async fn run_under_lock(
         println!("{token}");
     }
     // The exit code is `None` if the lease is lost first.
-    let command_code = if command.is_empty() {
+    let command_exit_code = if command.is_empty() {
         tokio::select! {
             _ = signals.next() => Some(0),
             () = lock_guard.lost() => None,
@@ -277,11 +280,11 @@ async fn run_under_lock(
     } else {
         run_command(command, &lock_guard, lease_options.ttl, &mut signals).await
     };
-    let release_outcome = match command_code {
+    let release_outcome = match command_exit_code {
         Some(_) => ReleaseOutcome::of(timeout(RELEASE_TIMEOUT, lock_guard.release()).await.ok()),
         None => ReleaseOutcome::LeaseLost,
     };
-    let code = match (release_outcome, command_code) {
+    let code = match (release_outcome, command_exit_code) {
         (ReleaseOutcome::LeaseLost, _) | (_, None) => {
             lease_options.report(command, &json!({ "event": "lost" }));
             eprintln!(
@@ -358,7 +361,7 @@ impl LockWaiter<'_> {
                 Ok(lease) => {
                     has_connected = true;
                     is_outage_reported = false;
-                    match self.enter(lease, deadline, signals).await {
+                    match self.acquire(lease, deadline, signals).await {
                         Ok(wait_outcome) => return Ok(wait_outcome),
                         Err(error) => error,
                     }
@@ -383,7 +386,7 @@ impl LockWaiter<'_> {
         }
     }
 
-    async fn enter(
+    async fn acquire(
         &self,
         lease: Lease,
         deadline: Option<Instant>,
@@ -394,13 +397,13 @@ impl LockWaiter<'_> {
             time_left.map_or_else(|| lease.clone(), |time_left| lease.with_timeout(time_left));
         let acquisition = async {
             publish_description(&lease, self.command).await;
-            let acquisition = self.kind.enter(&lease_with_timeout, self.name);
+            let acquisition = self.kind.acquire(&lease_with_timeout, self.name);
             // With a command, a script reads the JSON lines from standard error.
             if self.lease_options.json && !self.command.is_empty() {
                 return acquisition.await;
             }
             let name = self.name;
-            let subcommand = self.kind.command();
+            let subcommand = self.kind.subcommand();
             with_wait_notice(
                 &format!("the holder of {name:?}; `{subcommand} {name:?} --show` names it"),
                 acquisition,
@@ -433,9 +436,9 @@ async fn leave_queue(lease: &Lease, queue_prefix: String) -> Result<(), ClientEr
     // When this is answered, the earlier requests of the session are executed.
     session.transact(&Transaction::new()).await?;
     let entries = session.client().range(Range::prefix(queue_prefix)).await?;
-    let own_entries = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
+    let own_queue_entries = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
     let removal =
-        own_entries.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
+        own_queue_entries.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
     session.transact(&removal).await?;
     lease.clone().end().await
 }
@@ -454,7 +457,7 @@ async fn run_command(
             return Some(EXIT_NOT_HELD);
         }
     };
-    let mut lost = pin!(lost(lock_guard.lease(), ttl));
+    let mut lease_loss = pin!(wait_for_lease_loss(lock_guard.lease(), ttl));
     loop {
         tokio::select! {
             biased;
@@ -462,7 +465,7 @@ async fn run_command(
                 eprintln!("error: cannot wait for the command: {error}");
                 EXIT_NOT_HELD
             })),
-            kill_at = &mut lost => {
+            kill_at = &mut lease_loss => {
                 running_command.kill(kill_at).await;
                 return None;
             }
@@ -472,7 +475,7 @@ async fn run_command(
 }
 
 /// Waits until the lease is lost. Returns the time until which the command may still run.
-async fn lost(lease: &Lease, ttl: Duration) -> Instant {
+async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
     let mut expires_at = Instant::now();
     loop {
         let now = Instant::now();
@@ -495,7 +498,7 @@ mod tests {
 
     #[test]
     fn ttl_accepts_units_and_is_bounded() {
-        let seconds = |text| lifetime(text).ok().map(|lifetime| lifetime.as_secs());
+        let seconds = |text| parse_ttl(text).ok().map(|lifetime| lifetime.as_secs());
         assert_eq!(["1s", "90", "5m", "24h"].map(seconds), [Some(1), Some(90), Some(300), Some(86_400)]);
         assert_eq!(seconds("1d"), Some(86_400));
         assert_eq!(duration("0"), Ok(Duration::ZERO), "to wait for no time makes sense");

@@ -26,8 +26,8 @@ struct Panel {
 
 pub fn dashboard() -> Value {
     let mut y = 0;
-    let mut panels = lay_out(&stats(), STATS_PER_ROW, STAT_HEIGHT, &mut y);
-    panels.extend(lay_out(&graphs(), OVERVIEW_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut y));
+    let mut panels = lay_out(&overview_stats(), STATS_PER_ROW, STAT_HEIGHT, &mut y);
+    panels.extend(lay_out(&overview_graphs(), OVERVIEW_GRAPHS_PER_ROW, GRAPH_HEIGHT, &mut y));
     let mut metrics = meter::list();
     metrics.retain(|metric| !metric.meaning.starts_with("former name"));
     for section in metrics.chunk_by(|first, second| first.section == second.section) {
@@ -61,7 +61,7 @@ pub fn dashboard() -> Value {
 }
 
 /// Returns the first row of the overview. In a query, `JOB` stands for the selector of the job.
-fn stats() -> [Panel; 4] {
+fn overview_stats() -> [Panel; 4] {
     let stat = |title: &str, description: &str, query: &str| Panel {
         title: title.to_owned(),
         description: description.to_owned(),
@@ -87,7 +87,7 @@ fn stats() -> [Panel; 4] {
 }
 
 /// Returns the other rows of the overview.
-fn graphs() -> Vec<Panel> {
+fn overview_graphs() -> Vec<Panel> {
     let graph = |title: String, description: &str, query: String, unit| Panel {
         title,
         description: description.to_owned(),

@@ -13,8 +13,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::grants::describe_grants;
-use crate::access::{Access, Cluster};
 use crate::certs::is_world_readable;
+use crate::connection::{Cluster, ConnectionOptions};
 use crate::output::Failure;
 use crate::values;
 
@@ -46,11 +46,11 @@ struct ReplacedCertificate {
 }
 
 impl IssueOptions {
-    pub async fn run(&self, access: &Access) -> Result<(), Failure> {
-        let cluster = access.cluster()?;
+    pub async fn run(&self, connection: &ConnectionOptions) -> Result<(), Failure> {
+        let cluster = connection.cluster()?;
         let name = self.name;
         let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
-        let credentials = self.issue(access, &cluster, requested_expiry)?;
+        let credentials = self.issue(connection, &cluster, requested_expiry)?;
         let writes_to_stdout = self.out.as_deref().is_some_and(is_standard_output);
         let print_line =
             |line: String| if writes_to_stdout { eprintln!("{line}") } else { println!("{line}") };
@@ -62,7 +62,7 @@ impl IssueOptions {
         if let Some(id) = credentials.sender().certificate {
             print_line(format!("certificate  {id}"));
         }
-        let actual_expiry = date(credentials.expires());
+        let actual_expiry = to_date_time(credentials.expires());
         if let Some(actual_expiry) =
             actual_expiry.and_then(|actual_expiry| actual_expiry.format(&Rfc3339).ok())
         {
@@ -78,7 +78,7 @@ impl IssueOptions {
             eprintln!("note: the certificate expires before --ttl is over, because its CA does");
         }
         if let Some(new_expiry) = actual_expiry
-            && let Some(old_expiry) = date(replaced_certificate.expires)
+            && let Some(old_expiry) = to_date_time(replaced_certificate.expires)
             && new_expiry < old_expiry
         {
             let new_expiry = new_expiry.date();
@@ -96,7 +96,7 @@ impl IssueOptions {
 
     fn issue(
         &self,
-        access: &Access,
+        connection: &ConnectionOptions,
         cluster: &Cluster,
         requested_expiry: SystemTime,
     ) -> Result<Credentials, Failure> {
@@ -116,7 +116,7 @@ impl IssueOptions {
         credentials.trusted_by(&cluster.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
-                access.config.display(),
+                connection.config.display(),
                 directory.display()
             ))
         })
@@ -136,8 +136,8 @@ impl IssueOptions {
         let previous_file = if has_content { ClientFile::read(&path).ok() } else { None };
         let previous_file =
             previous_file.filter(|file| file.credentials.identity() == credentials.identity());
-        let previous_holder = previous_file.as_ref().map(|file| file.credentials.sender());
-        if has_content && previous_holder.is_none_or(|holder| holder.principal != name) {
+        let previous_sender = previous_file.as_ref().map(|file| file.credentials.sender());
+        if has_content && previous_sender.is_none_or(|holder| holder.principal != name) {
             return Err(Failure(format!(
                 "{} exists, and is not a file of {name} that `access issue` has written for this cluster; choose another one with --out",
                 path.display()
@@ -159,7 +159,7 @@ impl IssueOptions {
         let mut file = ClientFile::new(addresses, credentials.clone());
         file.lineage = cluster.lineage;
         file.write(&path)?;
-        Ok((path, ReplacedCertificate { id: previous_holder.and_then(|holder| holder.certificate), expires }))
+        Ok((path, ReplacedCertificate { id: previous_sender.and_then(|holder| holder.certificate), expires }))
     }
 
     /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
@@ -196,7 +196,7 @@ impl IssueOptions {
     }
 }
 
-fn date(unix_seconds: Option<u64>) -> Option<OffsetDateTime> {
+fn to_date_time(unix_seconds: Option<u64>) -> Option<OffsetDateTime> {
     OffsetDateTime::from_unix_timestamp(unix_seconds?.try_into().ok()?).ok()
 }
 

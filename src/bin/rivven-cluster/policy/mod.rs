@@ -15,7 +15,7 @@ use serde_json::json;
 
 use self::grants::{GrantOptions, describe_grants};
 use self::issue::IssueOptions;
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
 const GRANT_OPTIONS: [&str; 3] = ["read", "write", "produce"];
@@ -35,7 +35,7 @@ enum Action {
     /// Write one file with a new certificate, its key, the CAs and the addresses. Pass it to commands as --config.
     Issue {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         issue: IssueOptions,
     },
@@ -45,7 +45,7 @@ enum Action {
     /// The grants of `client` also apply to every client that has none of its own.
     Restrict {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the client, such as `shop.client`.
         name: Principal,
         #[command(flatten)]
@@ -57,42 +57,42 @@ enum Action {
     /// Add grants to those of a restricted client.
     Grant {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         edit: GrantEdit,
     },
     /// Remove single grants of a restricted client.
     Withdraw {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         edit: GrantEdit,
     },
     /// Remove the grants of a client. It then has those of `client`, or else full access.
     Unrestrict {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the client.
         name: Principal,
     },
     /// End the access of a name or a certificate, on open connections, too.
     Revoke {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         target: RevocationTarget,
     },
     /// Withdraw a revocation.
     Reinstate {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         #[command(flatten)]
         target: RevocationTarget,
     },
     /// Show the name and the grants of your own certificate.
     Show {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -100,7 +100,7 @@ enum Action {
     /// List the restrictions and revocations.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -149,15 +149,15 @@ impl RevocationTarget {
 
 pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
     let client = match action {
-        Action::Issue { access, issue } => return issue.run(access).await,
-        Action::Show { access, json } => return show(access, *json).await,
-        Action::Restrict { access, .. }
-        | Action::Grant { access, .. }
-        | Action::Withdraw { access, .. }
-        | Action::Unrestrict { access, .. }
-        | Action::Revoke { access, .. }
-        | Action::Reinstate { access, .. }
-        | Action::List { access, .. } => access.as_operator().client()?,
+        Action::Issue { connection, issue } => return issue.run(connection).await,
+        Action::Show { connection, json } => return show(connection, *json).await,
+        Action::Restrict { connection, .. }
+        | Action::Grant { connection, .. }
+        | Action::Withdraw { connection, .. }
+        | Action::Unrestrict { connection, .. }
+        | Action::Revoke { connection, .. }
+        | Action::Reinstate { connection, .. }
+        | Action::List { connection, .. } => connection.as_operator().client()?,
     };
     match action {
         Action::Restrict { name, grants, .. } => {
@@ -197,9 +197,9 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn show(access: &Access, is_json: bool) -> Result<(), Failure> {
-    let Sender { principal, certificate, .. } = access.cluster()?.credentials.sender();
-    let client = access.client()?;
+async fn show(connection: &ConnectionOptions, is_json: bool) -> Result<(), Failure> {
+    let Sender { principal, certificate, .. } = connection.cluster()?.credentials.sender();
+    let client = connection.client()?;
     let grants = client.own_grants().await?;
     client.close();
     if is_json {

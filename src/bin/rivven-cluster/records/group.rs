@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::stall::NeededPartitions;
 use super::start::Start;
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::output::{Failure, print_json};
 
 /// Time after which a partition is described without its end.
@@ -30,7 +30,7 @@ enum Action {
     /// List the groups that you may read, each with its topic.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -61,7 +61,7 @@ enum Action {
 #[derive(clap::Args)]
 struct GroupSelector {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Name of the group.
     group: String,
     /// Name of the topic.
@@ -69,16 +69,16 @@ struct GroupSelector {
 }
 
 impl GroupSelector {
-    fn positions(&self, partitions: &Arc<PartitionManager>) -> GroupPositions {
-        GroupPositions::new(partitions.clone(), &self.group, &self.topic)
+    fn positions(&self, manager: &Arc<PartitionManager>) -> GroupPositions {
+        GroupPositions::new(manager.clone(), &self.group, &self.topic)
     }
 
     fn needed_partitions<'a>(
         &'a self,
-        partitions: &'a Arc<PartitionManager>,
+        manager: &'a Arc<PartitionManager>,
         only_partition: Option<u32>,
     ) -> NeededPartitions<'a> {
-        NeededPartitions { partitions, topic: &self.topic, only_partition }
+        NeededPartitions { partitions: manager, topic: &self.topic, only_partition }
     }
 
     fn unknown_group_failure(&self) -> Failure {
@@ -97,24 +97,24 @@ pub(super) struct Row {
 }
 
 pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
-    let access = match &options.action {
-        Action::List { access, .. } => access,
+    let connection = match &options.action {
+        Action::List { connection, .. } => connection,
         Action::Describe { selector, .. } | Action::Reset { selector, .. } | Action::Delete(selector) => {
-            &selector.access
+            &selector.connection
         }
     };
-    let (client, partitions) = access.partitions().await?;
-    let partitions = Arc::new(partitions);
+    let (client, manager) = connection.open_partition_manager().await?;
+    let manager = Arc::new(manager);
     let result = match &options.action {
         Action::List { json, .. } => list(&GroupPositions::list(&client).await?, *json),
-        Action::Describe { selector, json } => describe(&partitions, selector, *json).await,
+        Action::Describe { selector, json } => describe(&manager, selector, *json).await,
         Action::Reset { selector, to, partition } => {
             selector
-                .needed_partitions(&partitions, *partition)
-                .with_read_notice(reset(&partitions, selector, *to, *partition))
+                .needed_partitions(&manager, *partition)
+                .with_read_notice(reset(&manager, selector, *to, *partition))
                 .await
         }
-        Action::Delete(selector) => delete(&selector.positions(&partitions), selector).await,
+        Action::Delete(selector) => delete(&selector.positions(&manager), selector).await,
     };
     client.close();
     result
@@ -136,22 +136,22 @@ fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
 
 /// Returns the members of a group and a row for each partition, or no rows if the group does not exist.
 pub(super) async fn rows(
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
     group: &str,
     topic: &str,
 ) -> Result<(Vec<GroupMember>, Vec<Row>), Failure> {
-    let positions = GroupPositions::new(partitions.clone(), group, topic);
+    let positions = GroupPositions::new(manager.clone(), group, topic);
     let mut committed_positions = positions.committed().await?;
     let members = positions.members().await?;
     if committed_positions.is_empty() && members.is_empty() {
         return Ok((members, Vec::new()));
     }
     let mut row_tasks = JoinSet::new();
-    for partition in 0..partitions.partitions(topic)? {
+    for partition in 0..manager.partitions(topic)? {
         let owns_partition = |member: &&GroupMember| member.partitions.contains(&partition);
         let owner = members.iter().find(owns_partition).map(|member| member.name.clone());
         let stored_position = committed_positions.remove(&partition).flatten();
-        let mut consumer = Consumer::new(partitions.clone(), topic, partition, StartAt::Earliest);
+        let mut consumer = Consumer::new(manager.clone(), topic, partition, StartAt::Earliest);
         row_tasks.spawn(async move {
             let offsets = timeout(END_OFFSET_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
             // A position in an earlier topic of this name does not count.
@@ -177,13 +177,13 @@ pub(super) async fn rows(
 }
 
 async fn describe(
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
     selector: &GroupSelector,
     json: bool,
 ) -> Result<(), Failure> {
     let (members, rows) = selector
-        .needed_partitions(partitions, None)
-        .with_read_notice(rows(partitions, &selector.group, &selector.topic))
+        .needed_partitions(manager, None)
+        .with_read_notice(rows(manager, &selector.group, &selector.topic))
         .await?;
     if rows.is_empty() {
         return Err(selector.unknown_group_failure());
@@ -207,20 +207,20 @@ async fn describe(
 }
 
 async fn reset(
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
     selector: &GroupSelector,
     start: Start,
     only_partition: Option<u32>,
 ) -> Result<(), Failure> {
-    let positions = selector.positions(partitions);
-    let partition_count = partitions.partitions(&selector.topic)?;
+    let positions = selector.positions(manager);
+    let partition_count = manager.partitions(&selector.topic)?;
     let mut new_positions = Vec::new();
     let partition_numbers = match only_partition {
         Some(number) => vec![number],
         None => (0..partition_count).collect(),
     };
     for number in partition_numbers {
-        let position = start.position(partitions, &selector.topic, number).await;
+        let position = start.position(manager, &selector.topic, number).await;
         new_positions.push(
             position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
         );

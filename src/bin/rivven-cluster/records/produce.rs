@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::format::{LosslessRecord, Opaque};
 use super::stall::{NOTICE_AFTER, NeededPartitions};
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::plural::{counted, counted_are};
 
@@ -42,7 +42,7 @@ enum AckLevel {
 #[derive(clap::Args)]
 pub struct ProduceOptions {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Name of the topic.
     topic: String,
     /// Write to this partition [default: chosen by the key, or round-robin without a key].
@@ -51,7 +51,7 @@ pub struct ProduceOptions {
     /// Split each line into key and value at the first occurrence of this text.
     ///
     /// `\t` is a tab, `\0` a zero byte, and `\\` a backslash.
-    #[arg(long, conflicts_with = "base64", value_parser = separator)]
+    #[arg(long, conflicts_with = "base64", value_parser = parse_separator)]
     key_separator: Option<String>,
     /// Read the output of `consume --base64`. Each record keeps its partition if the topic has it.
     #[arg(long)]
@@ -65,7 +65,7 @@ pub struct ProduceOptions {
 }
 
 /// Reads a separator as other tools do, whose users type `\t` for a tab.
-fn separator(text: &str) -> Result<String, String> {
+fn parse_separator(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("the separator must not be empty".to_owned());
     }
@@ -98,7 +98,7 @@ impl ProduceOptions {
             AckLevel::All => Acks::All,
         };
         let base_settings = ProducerSettings { acks, ..ProducerSettings::default() };
-        match self.timeout_s.map(Duration::from_secs).or(self.access.timeout) {
+        match self.timeout_s.map(Duration::from_secs).or(self.connection.timeout) {
             Some(total_timeout) => {
                 let timeout = total_timeout.min(TIMEOUT_MAX);
                 // `patience` is the additional time for a record that is certainly not written yet.
@@ -108,8 +108,8 @@ impl ProduceOptions {
         }
     }
 
-    fn needed_partitions<'a>(&'a self, partitions: &'a Arc<PartitionManager>) -> NeededPartitions<'a> {
-        NeededPartitions { partitions, topic: &self.topic, only_partition: self.partition }
+    fn needed_partitions<'a>(&'a self, manager: &'a Arc<PartitionManager>) -> NeededPartitions<'a> {
+        NeededPartitions { partitions: manager, topic: &self.topic, only_partition: self.partition }
     }
 
     fn warn_of_unused_separator(&self) {
@@ -145,14 +145,14 @@ struct ParsedLine {
 }
 
 pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
-    let (client, partitions) = options.access.partitions().await?;
-    let partitions = Arc::new(partitions);
+    let (client, manager) = options.connection.open_partition_manager().await?;
+    let manager = Arc::new(manager);
     if let Some(partition) = options.partition {
-        partitions.partition_for(&options.topic, RouteBy::Partition(partition))?;
+        manager.partition_for(&options.topic, RouteBy::Partition(partition))?;
     }
-    let partition_count = partitions.partitions(&options.topic)?;
-    let producer = Arc::new(Producer::new(partitions.clone(), &options.topic, options.settings()));
-    let needed_partitions = options.needed_partitions(&partitions);
+    let partition_count = manager.partitions(&options.topic)?;
+    let producer = Arc::new(Producer::new(manager.clone(), &options.topic, options.settings()));
+    let needed_partitions = options.needed_partitions(&manager);
     let mut lines = Lines { input: BufReader::new(tokio::io::stdin()), line: Vec::new() };
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
@@ -333,8 +333,8 @@ mod tests {
             ("\\d", "\\d"),
             (": ", ": "),
         ] {
-            assert_eq!(separator(typed).as_deref(), Ok(meant), "{typed}");
+            assert_eq!(parse_separator(typed).as_deref(), Ok(meant), "{typed}");
         }
-        assert!(separator("").is_err());
+        assert!(parse_separator("").is_err());
     }
 }

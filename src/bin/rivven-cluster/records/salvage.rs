@@ -41,7 +41,7 @@ pub struct SalvageOptions {
 type Store = Salvage<ReadOnly<SystemFolder>>;
 
 pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
-    let (path, owner) = options.data_dir.find()?;
+    let (path, owner) = options.data_dir.path_and_owner()?;
     let folder = SystemFolder::look(&path)?;
     let quarantine_number = |topic_name_of: &String| {
         topic_name_of.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok()

@@ -6,8 +6,8 @@ use rivven_cluster::partition::metadata::{
 };
 use rivven_cluster::quic::{Client, Ordered};
 
-use crate::access::{Access, id, ids};
 use crate::confirm::confirm_by_name;
+use crate::connection::{ConnectionOptions, id, ids};
 use crate::output::Failure;
 use crate::plural::counted;
 
@@ -15,7 +15,7 @@ use crate::plural::counted;
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
-    access: Access,
+    connection: ConnectionOptions,
     /// Name of the topic.
     name: String,
     /// Elect only for this partition [default: all leaderless partitions]. Can be repeated.
@@ -40,7 +40,7 @@ struct PlannedElection {
 }
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
-    let (client, manager) = options.access.as_operator().partitions().await?;
+    let (client, manager) = options.connection.as_operator().open_partition_manager().await?;
     let elections = manager.with_metadata(|metadata| plan_elections(metadata, options))?;
     if elections.is_empty() {
         client.close();

@@ -14,8 +14,8 @@ use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::quic::{NewTopic, PartitionError, PartitionManager, TopicChanges};
 use tokio::time::timeout;
 
-use crate::access::Access;
 use crate::confirm::Confirmation;
+use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::plural::counted;
 use crate::records::stall::with_notice;
@@ -34,7 +34,7 @@ enum Action {
     /// If too few nodes are active, the command waits for them: 10 s, or as long as --timeout says.
     Create {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic: 1 to 249 characters from a-z, A-Z, 0-9, '.', '_' and '-'.
         name: String,
         /// Number of partitions.
@@ -58,7 +58,7 @@ enum Action {
     /// Change the replication factor, the minimum ISR size or the retention. Other settings are kept.
     Configure {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic.
         name: String,
         /// Replicas per partition. The cluster adds or removes them in the background.
@@ -76,7 +76,7 @@ enum Action {
     /// List the topics.
     List {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -84,7 +84,7 @@ enum Action {
     /// Show the leader, replicas, ISR, offsets and follower lag of each partition.
     Describe {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic [default: all topics, which JSON has as an array].
         name: Option<String>,
         /// Print JSON.
@@ -94,7 +94,7 @@ enum Action {
     /// Add partitions. This changes the partition to which a key maps.
     Extend {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic.
         name: String,
         /// Number of partitions to add.
@@ -104,7 +104,7 @@ enum Action {
     /// Delete the records of a partition before an offset, in whole batches.
     Trim {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic.
         name: String,
         /// Number of the partition.
@@ -117,7 +117,7 @@ enum Action {
     /// Delete a topic with its records. On a terminal, the command asks first.
     Delete {
         #[command(flatten)]
-        access: Access,
+        connection: ConnectionOptions,
         /// Name of the topic.
         name: String,
         #[command(flatten)]
@@ -250,9 +250,9 @@ async fn configure(
 
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Create { access, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
+        Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
             retention.warn_of_mistakes();
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = connection.open_partition_manager().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new_topic = NewTopic {
                 replicas: *replicas,
@@ -261,12 +261,12 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 retention: retention.applied_to(Retention::default()),
                 ..NewTopic::new(name, *partitions)
             };
-            create(&manager, new_topic, access.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
+            create(&manager, new_topic, connection.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
-        Action::Configure { access, name, replicas, min_in_sync, keep: retention, keep_all } => {
+        Action::Configure { connection, name, replicas, min_in_sync, keep: retention, keep_all } => {
             retention.warn_of_mistakes();
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = connection.open_partition_manager().await?;
             let unknown_topic = || Failure(format!("topic {name:?} does not exist"));
             let spec = manager
                 .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
@@ -287,27 +287,27 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             }
             client.close();
         }
-        Action::List { access, json } => {
-            let (client, manager) = access.partitions().await?;
+        Action::List { connection, json } => {
+            let (client, manager) = connection.open_partition_manager().await?;
             manager.with_metadata(|metadata| show::list(metadata, *json))?;
             client.close();
         }
-        Action::Describe { access, name, json } => {
-            let (client, manager) = access.partitions().await?;
+        Action::Describe { connection, name, json } => {
+            let (client, manager) = connection.open_partition_manager().await?;
             show::describe(&Arc::new(manager), name.as_deref(), *json).await?;
             client.close();
         }
-        Action::Extend { access, name, by: added_count } => {
-            let (client, manager) = access.partitions().await?;
+        Action::Extend { connection, name, by: added_count } => {
+            let (client, manager) = connection.open_partition_manager().await?;
             manager.add_partitions(name, *added_count).await?;
             println!("topic {name} has {}", counted(*added_count, "more partition"));
             client.close();
         }
-        Action::Trim { access, name, partition, before } => {
-            trim::trim(access, name, *partition, *before).await?
+        Action::Trim { connection, name, partition, before } => {
+            trim::trim(connection, name, *partition, *before).await?
         }
-        Action::Delete { access, name, confirmation } => {
-            let (client, manager) = access.partitions().await?;
+        Action::Delete { connection, name, confirmation } => {
+            let (client, manager) = connection.open_partition_manager().await?;
             delete(Arc::new(manager), name, confirmation).await?;
             client.close();
         }

@@ -8,7 +8,7 @@ use rivven_cluster::quic::PartitionManager;
 use serde::Serialize;
 
 use super::offsets::{PartitionOffsets, fetch_offsets};
-use crate::access::ids;
+use crate::connection::ids;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 

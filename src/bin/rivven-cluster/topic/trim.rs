@@ -7,15 +7,20 @@ use rivven_cluster::client::{ConsumeFailure, Consumer, StartAt};
 use rivven_cluster::id::Offset;
 use rivven_cluster::proto::partition::replicas::io::PartitionRequestError;
 
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::output::Failure;
 use crate::records::stall::{NeededPartitions, with_notice};
 
 /// The search for the end of damage steps by the number of damaged records so far, divided by this.
 const STEP_DIVISOR: u64 = 16;
 
-pub async fn trim(access: &Access, name: &str, partition: u32, trim_offset: u64) -> Result<(), Failure> {
-    let (client, manager) = access.partitions().await?;
+pub async fn trim(
+    connection: &ConnectionOptions,
+    name: &str,
+    partition: u32,
+    trim_offset: u64,
+) -> Result<(), Failure> {
+    let (client, manager) = connection.open_partition_manager().await?;
     let partition_count = manager.partitions(name)?;
     if partition >= partition_count {
         return Err(Failure(format!(

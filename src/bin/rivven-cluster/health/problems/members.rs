@@ -24,13 +24,13 @@ pub fn examine(health: &ClusterHealth, member: &MemberHealth, survey: &Survey, f
         let next_step = format!("follow that message; `status --node {node}` shows its peers");
         member_findings.push(Finding::problem("refused", format!("node {node}: {refusal}"), next_step));
     }
-    if let Some(difference) = member.machine.as_ref().and_then(|machine| machine.difference.as_ref()) {
+    if let Some(divergence) = member.machine.as_ref().and_then(|machine| machine.difference.as_ref()) {
         let next_step =
             "stop any rollout; restart the wrong node with its previous binary, or replace it with `join`";
-        member_findings.push(Finding::problem("diverged", format!("node {node}: {difference}"), next_step));
+        member_findings.push(Finding::problem("diverged", format!("node {node}: {divergence}"), next_step));
     }
     if let Some(node_health) = &member.health {
-        alarms(node, node_health, &mut member_findings);
+        add_alarm_findings(node, node_health, &mut member_findings);
     }
     member_findings.extend(member.problems.iter().filter_map(|problem| finding_of_problem(node, problem)));
     member_findings.extend(not_ready(health, member, &member_findings));
@@ -99,7 +99,7 @@ fn explain_silence(health: &ClusterHealth, member: &MemberHealth, survey: &Surve
 }
 
 /// Names the conditions of [`Health::alarms`], and the like.
-fn alarms(node: NodeId, node_health: &Health, findings: &mut Vec<Finding>) {
+fn add_alarm_findings(node: NodeId, node_health: &Health, findings: &mut Vec<Finding>) {
     if let Some(vitals) = &node_health.vitals
         && vitals.is_disk_full
     {

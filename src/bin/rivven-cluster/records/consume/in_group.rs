@@ -31,7 +31,7 @@ const LAG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn consume(
     options: &ConsumeOptions,
     group: &str,
-    partitions: Arc<PartitionManager>,
+    manager: Arc<PartitionManager>,
     retries: Retries,
 ) -> Result<(), Failure> {
     let begins_at_end = match options.start() {
@@ -54,16 +54,16 @@ pub async fn consume(
     let mut group_options = GroupOptions::from(settings);
     group_options.stops_at_deletion = options.on_deletion == OnDeletion::Stop;
     let consumer =
-        GroupConsumer::join_with(Arc::clone(&partitions), group, &options.topic, group_options).await?;
+        GroupConsumer::join_with(Arc::clone(&manager), group, &options.topic, group_options).await?;
     let stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let wait_limit =
-        (lease_lifetime + LAST_RECORD_TIMEOUT).min(options.access.timeout.unwrap_or(Duration::MAX));
+        (lease_lifetime + LAST_RECORD_TIMEOUT).min(options.connection.timeout.unwrap_or(Duration::MAX));
     let takeover_deadline = Instant::now() + wait_limit;
     let mut member = Member {
         options,
         group,
-        partitions,
+        partitions: manager,
         consumer,
         printer,
         stop_signals,
@@ -144,7 +144,7 @@ impl Member<'_> {
     /// Waits for records, or without `--follow` for the end of the member's partitions.
     async fn next_event(&mut self, last_progress_at: Instant) -> Result<Event, Failure> {
         let follows = self.options.follow;
-        let timeout = if follows { None } else { self.options.access.timeout };
+        let timeout = if follows { None } else { self.options.connection.timeout };
         let deadline = Instant::now() + timeout.unwrap_or_default();
         let mut may_report_wait = !self.has_reported_wait;
         loop {

@@ -29,7 +29,7 @@ use super::start::Start;
 use crate::output::Failure;
 
 /// Number of empty answers before the end after which a run without `--follow` fails.
-const EMPTY_ANSWERS_MAX: u32 = 30;
+const EMPTY_RESPONSES_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause before `--follow` reads again after access was denied.
@@ -52,20 +52,17 @@ struct FetchedBatch {
 }
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
-    let (client, partitions) = options.access.partitions().await?;
+    let (client, manager) = options.connection.open_partition_manager().await?;
     let retries = Retries::begin(&client, options.follow, &options.topic, options.group.as_deref()).await;
-    let partitions = Arc::new(partitions);
+    let manager = Arc::new(manager);
     let consumption = async {
         match &options.group {
-            Some(group) => in_group::consume(options, group, partitions.clone(), retries).await,
-            None => consume_alone(options, partitions.clone(), retries).await,
+            Some(group) => in_group::consume(options, group, manager.clone(), retries).await,
+            None => consume_alone(options, manager.clone(), retries).await,
         }
     };
-    let needed_partitions = NeededPartitions {
-        partitions: &partitions,
-        topic: &options.topic,
-        only_partition: options.partition,
-    };
+    let needed_partitions =
+        NeededPartitions { partitions: &manager, topic: &options.topic, only_partition: options.partition };
     let result = needed_partitions.with_read_notice(consumption).await;
     client.close();
     result
@@ -73,33 +70,37 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
 
 async fn consume_alone(
     options: &ConsumeOptions,
-    partitions: Arc<PartitionManager>,
+    manager: Arc<PartitionManager>,
     retries: Retries,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let mut partition_numbers = selected_partitions(options, &partitions)?;
+    let mut partition_numbers = selected_partitions(options, &manager)?;
     let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
     if position_file.is_empty() {
-        check_start(&partitions, topic, &Vec::from_iter(partition_numbers.clone()), options.start()).await?;
+        check_start(&manager, topic, &Vec::from_iter(partition_numbers.clone()), options.start()).await?;
     }
     let start_of_unread = options.on_deletion.start_of_unread();
     if position_file.is_empty() && must_store_start(options) {
-        for number in partition_numbers.clone() {
-            position_file.record(find_start(&partitions, topic, number, options.start()).await?);
+        for partition_number in partition_numbers.clone() {
+            position_file.record(find_start(&manager, topic, partition_number, options.start()).await?);
         }
     }
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
-    let memory = partitions.memory_share(partition_numbers.end - partition_numbers.start);
-    let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
-        let id = partition_id(&partitions, topic, number);
+    let memory = manager.memory_share(partition_numbers.end - partition_numbers.start);
+    let read_partition = |partition_number: u32,
+                          requested_start: Option<Start>,
+                          position_file: &PositionFile| {
+        let id = partition_id(&manager, topic, partition_number);
         let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
-            Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
-            None => (Consumer::new(partitions.clone(), topic, number, start_of_unread), requested_start),
+            Some(position) => (Consumer::resume(manager.clone(), topic, position), None),
+            None => {
+                (Consumer::new(manager.clone(), topic, partition_number, start_of_unread), requested_start)
+            }
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = PartitionReader {
             consumer,
-            number,
+            partition_number,
             requested_start,
             follows,
             on_difference,
@@ -113,7 +114,7 @@ async fn consume_alone(
     let requested_start = uses_requested_start.then_some(options.start());
     let mut readers: JoinSet<_> = partition_numbers
         .clone()
-        .map(|number| read_partition(number, requested_start, &position_file))
+        .map(|partition_number| read_partition(partition_number, requested_start, &position_file))
         .collect();
     let mut printer = Printer::start(options.format(), options.count)?;
     let mut store_ticks = tokio::time::interval(STORE_INTERVAL);
@@ -124,10 +125,10 @@ async fn consume_alone(
                 position_file.write()?;
                 if options.follow && options.partition.is_none() {
                     // Starts readers for the partitions that were added since the last tick.
-                    let partition_count = partitions.partitions(topic).unwrap_or(partition_numbers.end);
+                    let partition_count = manager.partitions(topic).unwrap_or(partition_numbers.end);
                     partition_numbers = partition_numbers.end..partition_count.max(partition_numbers.end);
-                    for number in partition_numbers.clone() {
-                        readers.spawn(read_partition(number, None, &position_file));
+                    for partition_number in partition_numbers.clone() {
+                        readers.spawn(read_partition(partition_number, None, &position_file));
                     }
                 }
             }
@@ -147,20 +148,20 @@ async fn consume_alone(
     result
 }
 
-fn partition_id(partitions: &PartitionManager, topic: &str, number: u32) -> Option<PartitionId> {
-    partitions
+fn partition_id(manager: &PartitionManager, topic: &str, number: u32) -> Option<PartitionId> {
+    manager
         .with_metadata(|metadata| metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number }))
 }
 
 /// Returns the numbers of the partitions to read.
 fn selected_partitions(
     options: &ConsumeOptions,
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
 ) -> Result<Range<u32>, Failure> {
     let topic = &options.topic;
     Ok(match options.partition {
-        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
-        None => 0..partitions.partitions(topic)?,
+        Some(number) => manager.partition_for(topic, RouteBy::Partition(number))?..number + 1,
+        None => 0..manager.partitions(topic)?,
     })
 }
 
@@ -198,24 +199,23 @@ async fn print(
 
 /// Returns the position at `requested_start`, or at the end of a partition that is shorter.
 async fn find_start(
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
     topic: &str,
     partition_number: u32,
     mut requested_start: Start,
 ) -> Result<RecordPosition, Failure> {
     if let Start::At(StartAt::Offset(offset)) = requested_start {
-        let mut consumer =
-            Consumer::new(partitions.clone(), topic, partition_number, StartAt::Offset(offset));
+        let mut consumer = Consumer::new(manager.clone(), topic, partition_number, StartAt::Offset(offset));
         if consumer.offsets().await?.high_watermark < offset {
             requested_start = Start::At(StartAt::Latest);
         }
     }
-    Ok(requested_start.position(partitions, topic, partition_number).await?)
+    Ok(requested_start.position(manager, topic, partition_number).await?)
 }
 
 /// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.
 async fn check_start(
-    partitions: &Arc<PartitionManager>,
+    manager: &Arc<PartitionManager>,
     topic: &str,
     partition_numbers: &[u32],
     from: Start,
@@ -223,7 +223,7 @@ async fn check_start(
     let Start::At(StartAt::Offset(from)) = from else { return Ok(()) };
     let mut end_offset = Offset::default();
     for partition_number in partition_numbers {
-        let mut consumer = Consumer::new(partitions.clone(), topic, *partition_number, StartAt::Earliest);
+        let mut consumer = Consumer::new(manager.clone(), topic, *partition_number, StartAt::Earliest);
         let Ok(offsets) = consumer.offsets().await else { return Ok(()) };
         end_offset = end_offset.max(offsets.high_watermark);
         if end_offset >= from {
@@ -262,8 +262,8 @@ impl PartitionReader {
             self.consumer.seek(StartAt::Latest);
         }
         let mut fetch_wait = Duration::ZERO;
-        let mut empty_answers = 0;
-        while self.follows || empty_answers < EMPTY_ANSWERS_MAX {
+        let mut empty_responses = 0;
+        while self.follows || empty_responses < EMPTY_RESPONSES_MAX {
             let (records, reservation) = match self.consumer.next_in(&memory, fetch_wait).await {
                 Ok(fetched) => fetched,
                 Err(failure) => {
@@ -276,7 +276,7 @@ impl PartitionReader {
             };
             self.retries.record_success();
             fetch_wait = if self.follows && self.consumer.is_checked() { IDLE_WAIT } else { RETRY_DELAY };
-            empty_answers = if records.is_empty() { empty_answers.saturating_add(1) } else { 0 };
+            empty_responses = if records.is_empty() { empty_responses.saturating_add(1) } else { 0 };
             // The position counts only once it has been checked against the leader's log.
             if !self.consumer.is_checked() {
                 continue;
@@ -290,7 +290,7 @@ impl PartitionReader {
                 return Ok(());
             }
         }
-        let partition_number = self.number;
+        let partition_number = self.partition_number;
         Err(Failure(format!(
             "the leader of partition {partition_number} does not know yet which records are committed: try again later"
         )))
@@ -324,7 +324,7 @@ impl PartitionReader {
 
     /// Prepares the next attempt after a failure, or returns the failure.
     async fn resume_after(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
-        let partition_number = self.number;
+        let partition_number = self.partition_number;
         match self.consumer.skip_to_valid() {
             None => return self.back_off(failure).await,
             Some(Discontinuity::Deleted { .. })
@@ -363,7 +363,7 @@ impl PartitionReader {
             && self.retries.should_retry(denial)
         {
             if self.retries.record_failure(Some(denial)) {
-                eprintln!("cannot read partition {}, retrying: {failure}", self.number);
+                eprintln!("cannot read partition {}, retrying: {failure}", self.partition_number);
             }
             sleep(RETRY_DELAY_AFTER_DENIAL).await;
             return Ok(());
@@ -373,15 +373,15 @@ impl PartitionReader {
                 self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
             return Err(Failure(format!(
                 "partition {}{}: {failure}",
-                self.number,
+                self.partition_number,
                 offset_text.unwrap_or_default()
             )));
         };
         if !self.follows {
-            return Err(Failure(format!("partition {}: {failure}", self.number)));
+            return Err(Failure(format!("partition {}: {failure}", self.partition_number)));
         }
         if self.retries.record_failure(None) {
-            eprintln!("cannot read partition {}, retrying: {reason}", self.number);
+            eprintln!("cannot read partition {}, retrying: {reason}", self.partition_number);
         }
         sleep(RETRY_DELAY).await;
         Ok(())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use rivven_cluster::id::Offset;
 use rivven_cluster::quic::StartAt;
 
-use crate::access::Access;
+use crate::connection::ConnectionOptions;
 use crate::records::format::OutputFormat;
 use crate::records::start::Start;
 
@@ -13,7 +13,7 @@ use crate::records::start::Start;
 #[derive(clap::Args)]
 pub struct ConsumeOptions {
     #[command(flatten)]
-    pub(super) access: Access,
+    pub(super) connection: ConnectionOptions,
     /// Name of the topic.
     pub(super) topic: String,
     /// Read only this partition [default: all].

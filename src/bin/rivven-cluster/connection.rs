@@ -21,7 +21,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options that select the cluster and the certificate.
 #[derive(Clone, clap::Args)]
-pub struct Access {
+pub struct ConnectionOptions {
     /// Configuration file of any node, or a file from `access issue` [default: $RIVVEN_CONFIG, or rivven/node.yaml].
     #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
     pub config: PathBuf,
@@ -66,18 +66,18 @@ impl Cluster {
     }
 }
 
-impl Access {
+impl ConnectionOptions {
     /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
-    pub fn as_operator(&self) -> Access {
-        let mut access = self.clone();
-        if access.operator.is_none() && !ClientFile::is_at(&self.config) {
+    pub fn as_operator(&self) -> ConnectionOptions {
+        let mut connection = self.clone();
+        if connection.operator.is_none() && !ClientFile::is_at(&self.config) {
             let key_stem = crate::file::operator(&self.config);
             let is_readable = |extension| File::open(key_stem.with_extension(extension)).is_ok();
             if is_readable("pem") && is_readable("key") {
-                access.operator = Some(key_stem);
+                connection.operator = Some(key_stem);
             }
         }
-        access
+        connection
     }
 
     /// Reads the files that the options name.
@@ -128,7 +128,7 @@ impl Access {
         self.client_with_default_timeout(DEFAULT_TIMEOUT)
     }
 
-    /// Like [`Access::client`], for a command that has another default for `--timeout`.
+    /// Like [`ConnectionOptions::client`], for a command that has another default for `--timeout`.
     pub fn client_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
         let cluster = self.cluster()?;
         let timeout = self.timeout.unwrap_or(default_timeout);
@@ -154,7 +154,7 @@ impl Access {
     }
 
     /// Opens a client, and fetches the metadata.
-    pub async fn partitions(&self) -> Result<(Client, PartitionManager), Failure> {
+    pub async fn open_partition_manager(&self) -> Result<(Client, PartitionManager), Failure> {
         let settings = match self.cluster()?.node {
             Some(node_file) => self.partition_settings(node_file)?,
             None => PartitionSettings::default(),
