@@ -101,7 +101,7 @@ pub struct Meter {
     had_ended: bool,
     has_gossip: bool,
     /// Whether a leader has asked this node to take over, and that election is not decided yet.
-    is_successor: bool,
+    is_transfer_target: bool,
     /// The node's totals at the last update, in the order in which they are exported.
     previous_totals: [u64; TOTALS_MAX],
 }
@@ -113,7 +113,7 @@ impl Default for Meter {
             started_at: Instant::ORIGIN,
             had_ended: false,
             has_gossip: false,
-            is_successor: false,
+            is_transfer_target: false,
             previous_totals: [0; TOTALS_MAX],
         }
     }
@@ -134,7 +134,7 @@ impl CounterExporter<'_> {
 impl<S: StateMachine> Observer<S> for Meter {
     fn input(&mut self, _now: Instant, input: &Input) {
         if let Input::Message { message: Message::Raft(message), .. } = input {
-            self.is_successor |= matches!(message.body, Body::TimeoutNow);
+            self.is_transfer_target |= matches!(message.body, Body::TimeoutNow);
         }
     }
 
@@ -151,7 +151,7 @@ impl<S: StateMachine> Observer<S> for Meter {
             let is_first_update = self.next_update_at.is_none();
             if is_first_update {
                 self.started_at = now;
-                export_zeros();
+                export_zero_counters();
             }
             gauge!("rivven_uptime_seconds").set(now.saturating_since(self.started_at).as_secs_f64());
             self.next_update_at = Some(now + UPDATE_INTERVAL);
@@ -175,8 +175,8 @@ impl Meter {
         } else if matches!(event, Event::Resigning { .. }) {
             counter!("rivven_resignations_total").increment(1);
         } else if let Event::Standing(SoftState { role, leader: Some(_), .. }) = event {
-            let was_successor = core::mem::take(&mut self.is_successor);
-            if *role == Role::Leader && !was_successor {
+            let was_transfer_target = core::mem::take(&mut self.is_transfer_target);
+            if *role == Role::Leader && !was_transfer_target {
                 counter!("rivven_failovers_total").increment(1);
             }
         }
@@ -202,7 +202,7 @@ fn reset_gauges(has_gossip: bool) {
 }
 
 /// Exports the counters of events that have not happened yet. Otherwise Prometheus would miss the first one.
-fn export_zeros() {
+fn export_zero_counters() {
     counter!("rivven_alarms_total").increment(0);
     counter!("rivven_damage_found_total").increment(0);
     counter!("rivven_duplicate_ids_total").increment(0);
@@ -211,20 +211,20 @@ fn export_zeros() {
     counter!("rivven_resignations_total").increment(0);
 }
 
-fn export<S: StateMachine>(node: &Node<S>, totals: &mut CounterExporter<'_>) {
+fn export<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'_>) {
     let status = node.status();
     export_raft(&status);
-    export_counters(&status, totals);
+    export_counters(&status, counters);
     export_machine(&node.machine_status(), node.sessions());
     export_log(node.log_bytes(), node.accepts_only_deletions());
-    export_health(&node.health(), totals);
+    export_health(&node.health(), counters);
     export_metadata(node.metadata());
     if let Some(replicas) = node.replicas() {
         export_replicas(replicas, node.metadata());
     }
     // These totals come last, so that the others keep their places without them.
     if let Some(swim) = node.gossip() {
-        export_gossip(swim, totals);
+        export_gossip(swim, counters);
     }
 }
 
@@ -239,7 +239,7 @@ fn export_log(bytes: u64, is_disk_full: bool) {
     gauge!("rivven_disk_full").set(flag_as_f64(is_disk_full));
 }
 
-fn export_health(health: &Health, totals: &mut CounterExporter<'_>) {
+fn export_health(health: &Health, counters: &mut CounterExporter<'_>) {
     gauge!("rivven_ready").set(flag_as_f64(health.ready.is_ok()));
     for kind in Problem::KINDS {
         let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
@@ -256,18 +256,18 @@ fn export_health(health: &Health, totals: &mut CounterExporter<'_>) {
     gauge!("rivven_state_bytes").set(u64_as_f64(health.state_bytes));
     gauge!("rivven_state_fetching").set(flag_as_f64(health.state_bytes_fetched.is_some()));
     gauge!("rivven_state_fetched_bytes").set(u64_as_f64(health.state_bytes_fetched.unwrap_or_default()));
-    totals.export(&counter!("rivven_state_sent_bytes_total"), health.state_bytes_sent);
+    counters.export(&counter!("rivven_state_sent_bytes_total"), health.state_bytes_sent);
     gauge!("rivven_state_near_limit").set(flag_as_f64(health.is_state_near_limit));
-    totals.export(&counter!("rivven_scrubbed_bytes_total"), health.integrity.scrubbed_bytes);
-    totals.export(&counter!("rivven_scrub_passes_total"), health.integrity.passes);
+    counters.export(&counter!("rivven_scrubbed_bytes_total"), health.integrity.scrubbed_bytes);
+    counters.export(&counter!("rivven_scrub_passes_total"), health.integrity.passes);
     gauge!("rivven_scrub_remaining_bytes").set(u64_as_f64(health.integrity.remaining_bytes));
     gauge!("rivven_damaged_batches").set(u64_as_f64(health.integrity.damaged_batches));
-    totals.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
+    counters.export(&counter!("rivven_repaired_batches_total"), health.integrity.repaired_batches);
     let usage = health.database.unwrap_or_default();
     gauge!("rivven_database_free_bytes").set(u64_as_f64(usage.free_bytes.unwrap_or_default()));
     gauge!("rivven_database_journal_bytes").set(u64_as_f64(usage.journal_bytes));
     gauge!("rivven_database_retained_bytes").set(u64_as_f64(usage.retained_bytes));
-    totals.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
+    counters.export(&counter!("rivven_database_readers_dropped_total"), usage.dropped_readers);
 }
 
 fn export_metadata(metadata: &Metadata) {
@@ -296,32 +296,33 @@ fn export_raft(status: &Status) {
     gauge!("rivven_learners").set(count_as_f64(raft.learners.len()));
 }
 
-fn export_counters(status: &Status, totals: &mut CounterExporter<'_>) {
+fn export_counters(status: &Status, counters: &mut CounterExporter<'_>) {
     let stats = &status.stats;
-    totals.export(&counter!("rivven_elections_won_total"), stats.elections_won);
-    totals.export(&counter!("rivven_commands_appended_total"), stats.appended);
-    totals.export(&counter!("rivven_commands_applied_total"), stats.applied);
-    totals.export(&counter!("rivven_commands_repeated_total"), stats.repeated);
-    totals.export(&counter!("rivven_commands_forwarded_total"), stats.forwarded);
-    totals.export(&counter!("rivven_commands_unknown_total"), stats.unknown);
-    totals.export(&counter!("rivven_requests_rejected_total"), stats.rejected);
-    totals.export(&counter!("rivven_reads_total"), stats.reads);
-    totals.export(&counter!("rivven_read_rounds_total"), stats.read_rounds);
-    totals.export(&counter!("rivven_writes_total"), stats.writes);
-    totals.export(&counter!("rivven_messages_sent_total"), stats.sent);
-    totals.export(&counter!("rivven_messages_held_total"), stats.held);
-    totals.export(&counter!("rivven_messages_dropped_total"), stats.unreachable);
-    totals.export(&counter!("rivven_messages_stalled_total"), stats.stalled);
+    counters.export(&counter!("rivven_elections_won_total"), stats.elections_won);
+    counters.export(&counter!("rivven_commands_appended_total"), stats.appended);
+    counters.export(&counter!("rivven_commands_applied_total"), stats.applied);
+    counters.export(&counter!("rivven_commands_repeated_total"), stats.repeated);
+    counters.export(&counter!("rivven_commands_forwarded_total"), stats.forwarded);
+    counters.export(&counter!("rivven_commands_unknown_total"), stats.unknown);
+    counters.export(&counter!("rivven_requests_rejected_total"), stats.rejected);
+    counters.export(&counter!("rivven_reads_total"), stats.reads);
+    counters.export(&counter!("rivven_read_rounds_total"), stats.read_rounds);
+    counters.export(&counter!("rivven_writes_total"), stats.writes);
+    counters.export(&counter!("rivven_messages_sent_total"), stats.sent);
+    counters.export(&counter!("rivven_messages_held_total"), stats.held);
+    counters.export(&counter!("rivven_messages_dropped_total"), stats.unreachable);
+    counters.export(&counter!("rivven_messages_stalled_total"), stats.stalled);
     for refusal in Refusal::ALL {
         let count = stats.refused.get(&refusal).copied().unwrap_or_default();
-        totals.export(&counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")), count);
+        counters
+            .export(&counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")), count);
     }
-    totals.export(&counter!("rivven_snapshots_built_total"), stats.snapshots_built);
-    totals.export(&counter!("rivven_snapshots_sent_total"), stats.snapshots_sent);
-    totals.export(&counter!("rivven_snapshots_installed_total"), stats.snapshots_installed);
+    counters.export(&counter!("rivven_snapshots_built_total"), stats.snapshots_built);
+    counters.export(&counter!("rivven_snapshots_sent_total"), stats.snapshots_sent);
+    counters.export(&counter!("rivven_snapshots_installed_total"), stats.snapshots_installed);
 }
 
-fn export_gossip(swim: &Swim, totals: &mut CounterExporter<'_>) {
+fn export_gossip(swim: &Swim, counters: &mut CounterExporter<'_>) {
     let mut counts_by_state = SortedMap::from(MEMBER_STATES.map(|state| (state, 0_usize)));
     for member in swim.members() {
         *counts_by_state.entry(member.state).or_default() += 1;
@@ -332,10 +333,10 @@ fn export_gossip(swim: &Swim, totals: &mut CounterExporter<'_>) {
     gauge!("rivven_member_health").set(f64::from(swim.health()));
     gauge!("rivven_gossip_backlog").set(count_as_f64(swim.backlog()));
     let swim::Stats { sent, sent_bytes, received, foreign, forged, flooding, misdirected, .. } = swim.stats();
-    totals.export(&counter!("rivven_gossip_datagrams_sent_total"), *sent);
-    totals.export(&counter!("rivven_gossip_sent_bytes_total"), *sent_bytes);
-    totals.export(&counter!("rivven_gossip_bytes_sent_total"), *sent_bytes);
-    totals.export(&counter!("rivven_gossip_datagrams_received_total"), received.iter().sum());
+    counters.export(&counter!("rivven_gossip_datagrams_sent_total"), *sent);
+    counters.export(&counter!("rivven_gossip_sent_bytes_total"), *sent_bytes);
+    counters.export(&counter!("rivven_gossip_bytes_sent_total"), *sent_bytes);
+    counters.export(&counter!("rivven_gossip_datagrams_received_total"), received.iter().sum());
     let malformed = swim.stats().malformed.values().sum();
     let refused_counts = [
         ("malformed", malformed),
@@ -345,14 +346,14 @@ fn export_gossip(swim: &Swim, totals: &mut CounterExporter<'_>) {
         ("misdirected", *misdirected),
     ];
     for (reason, count) in refused_counts {
-        totals.export(&counter!("rivven_gossip_datagrams_refused_total", "reason" => reason), count);
+        counters.export(&counter!("rivven_gossip_datagrams_refused_total", "reason" => reason), count);
     }
     let swim::Stats { probes, probes_failed, suspicions, declared_dead, refutations, .. } = swim.stats();
-    totals.export(&counter!("rivven_probes_total"), *probes);
-    totals.export(&counter!("rivven_probes_failed_total"), *probes_failed);
-    totals.export(&counter!("rivven_suspicions_total"), *suspicions);
-    totals.export(&counter!("rivven_members_declared_dead_total"), *declared_dead);
-    totals.export(&counter!("rivven_refutations_total"), *refutations);
+    counters.export(&counter!("rivven_probes_total"), *probes);
+    counters.export(&counter!("rivven_probes_failed_total"), *probes_failed);
+    counters.export(&counter!("rivven_suspicions_total"), *suspicions);
+    counters.export(&counter!("rivven_members_declared_dead_total"), *declared_dead);
+    counters.export(&counter!("rivven_refutations_total"), *refutations);
 }
 
 fn export_replicas(replicas: &Replicas, metadata: &Metadata) {

@@ -23,7 +23,7 @@ type Job = Box<dyn FnOnce() + Send>;
 struct Queue {
     jobs: VecDeque<Job>,
     /// Number of threads that wait for a job.
-    idle_threads: usize,
+    idle_thread_count: usize,
     is_closed: bool,
 }
 
@@ -58,7 +58,7 @@ impl Pool {
         let job = Box::new(in_context(job));
         let mut queue = lock(&self.shared.queue);
         queue.jobs.push_back(job);
-        let has_idle_thread = queue.idle_threads >= queue.jobs.len();
+        let has_idle_thread = queue.idle_thread_count >= queue.jobs.len();
         drop(queue);
         if has_idle_thread {
             self.shared.changed.notify_one();
@@ -92,12 +92,12 @@ impl Pool {
 /// Waits for a job. Returns `None` if the thread is to end.
 fn next_job(shared: &Shared, idle_timeout: Duration) -> Option<Job> {
     let mut queue = lock(&shared.queue);
-    queue.idle_threads += 1;
+    queue.idle_thread_count += 1;
     let wait_result = shared
         .changed
         .wait_timeout_while(queue, idle_timeout, |queue| queue.jobs.is_empty() && !queue.is_closed);
     let (mut queue, _) = unpoisoned(wait_result);
-    queue.idle_threads -= 1;
+    queue.idle_thread_count -= 1;
     queue.jobs.pop_front()
 }
 

@@ -129,7 +129,7 @@ pub struct Recorder {
     requests: Arc<RecordingRequests>,
     /// Description of an alarm for which a recording is yet to be written.
     pending_alarm: Option<String>,
-    last_alarm_at: Option<Instant>,
+    last_recorded_alarm_at: Option<Instant>,
 }
 
 impl Recorder {
@@ -142,21 +142,21 @@ impl Recorder {
         let requests = Arc::<RecordingRequests>::default();
         let trigger = Trigger { requests: Arc::clone(&requests), node };
         let ring = Ring::new(settings.bytes, settings.payloads, key);
-        (Recorder { ring, settings, requests, pending_alarm: None, last_alarm_at: None }, trigger)
+        (Recorder { ring, settings, requests, pending_alarm: None, last_recorded_alarm_at: None }, trigger)
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
         if self
-            .last_alarm_at
-            .is_none_or(|last_alarm_at| now.saturating_since(last_alarm_at) >= ALARM_INTERVAL)
+            .last_recorded_alarm_at
+            .is_none_or(|recorded_at| now.saturating_since(recorded_at) >= ALARM_INTERVAL)
         {
             self.pending_alarm = Some(description);
-            self.last_alarm_at = Some(now);
+            self.last_recorded_alarm_at = Some(now);
         }
     }
 
     /// Takes the requests for a recording, and its reason. Usually there are none.
-    fn take_requests(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
+    fn take_pending_recording(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
         if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
         }
@@ -236,8 +236,8 @@ impl<S: StateMachine> Observer<S> for Recorder {
         self.ring.settled(node);
         self.free_discarded();
         if let Some(halt) = node.halted() {
-            self.write_final_recording(Reason::Halted(describe(halt.clone(), self.settings.payloads)));
-        } else if let Some((reason, waiters)) = self.take_requests() {
+            self.write_final_recording(Reason::Halted(describe_halt(halt.clone(), self.settings.payloads)));
+        } else if let Some((reason, waiters)) = self.take_pending_recording() {
             self.write_in_background(reason, waiters);
             self.ring.settled(node);
         }
@@ -252,7 +252,7 @@ impl<S: StateMachine> Observer<S> for Recorder {
 }
 
 /// Describes a halt for a recording. The errors of a state machine and of its database may quote user data.
-fn describe(mut halt: Halt, payloads: Payloads) -> String {
+fn describe_halt(mut halt: Halt, payloads: Payloads) -> String {
     if payloads == Payloads::Hashed
         && let Halt::StateMachineFailed(StateMachineFailure { message, .. })
         | Halt::DatabaseFailed { reason: message } = &mut halt
@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn hashed_recording_omits_the_error_of_a_database() {
         let halt = Halt::DatabaseFailed { reason: SECRET.to_owned() };
-        assert!(!describe(halt, Payloads::Hashed).contains(SECRET));
+        assert!(!describe_halt(halt, Payloads::Hashed).contains(SECRET));
     }
 
     #[test]
@@ -437,7 +437,7 @@ mod tests {
         {
             recorder.requests.is_writing.store(is_writing, Ordering::Release);
             Observer::<Panics>::output(&mut recorder, Instant::ORIGIN + Duration::from_secs(seconds), &alarm);
-            assert_eq!(recorder.take_requests().is_some(), is_due, "after {seconds} s");
+            assert_eq!(recorder.take_pending_recording().is_some(), is_due, "after {seconds} s");
         }
     }
 

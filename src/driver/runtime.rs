@@ -105,21 +105,21 @@ pub(super) fn defer(work: BlockingWork) -> bool {
 fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let runtime =
         Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
-    let threads = Arc::new(Threads::default());
+    let coordinator = Arc::new(ThreadCoordinator::default());
     let task = runtime.spawn(future);
-    let shared = Arc::clone(&threads);
+    let shared = Arc::clone(&coordinator);
     let (sender, task_result) = mpsc::channel();
     runtime.spawn(async move {
         let _ = sender.send(task.await);
         shared.finish();
     });
     let primary_runtime = Arc::clone(&runtime);
-    let shared = Arc::clone(&threads);
+    let shared = Arc::clone(&coordinator);
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
     let primary = primary.spawn(move || shared.run_primary(&primary_runtime))?;
-    threads.run_standby(&runtime);
+    coordinator.run_standby(&runtime);
     // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
-    if !lock(&threads.state).is_primary_blocked {
+    if !lock(&coordinator.state).is_primary_blocked {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
     // The remaining tasks may be blocked in a DNS lookup.
@@ -134,7 +134,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
 
 /// What the two threads share.
 #[derive(Default)]
-struct Threads {
+struct ThreadCoordinator {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -152,7 +152,7 @@ struct State {
     primary_waker: Option<Waker>,
 }
 
-impl Threads {
+impl ThreadCoordinator {
     fn run_primary(&self, runtime: &Runtime) {
         let mut deliver_result: Option<DeliverResult> = None;
         loop {

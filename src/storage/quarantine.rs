@@ -88,10 +88,10 @@ pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError>
 /// [`StorageError::Failed`] if a file operation fails. Once the quarantine has begun, the next call of
 /// [`open_or_quarantine`] finishes it.
 pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
-    rename_all(folder).map_err(|error| folder_error(folder, &error))
+    rename_store_files(folder).map_err(|error| folder_error(folder, &error))
 }
 
-fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
+fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     let names = folder.list()?;
     let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.

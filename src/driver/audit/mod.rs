@@ -100,7 +100,7 @@ struct WindowKey {
 impl AuditLog {
     /// Counts an event against its rate limit. Returns `None` if it is suppressed, or else the number of events that were
     /// suppressed before it.
-    fn admit(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
+    fn admit_event(&self, caller: Option<Principal>, kind: EventKind) -> Option<u64> {
         let now = Instant::now();
         let mut windows = lock(&self.0);
         let mut key = WindowKey { caller, kind };
@@ -133,7 +133,7 @@ impl AuditLog {
         result: Result<&str, &str>,
     ) {
         let kind = if result.is_ok() { EventKind::Privileged } else { EventKind::Refusal };
-        if let Some(suppressed) = self.admit(None, kind) {
+        if let Some(suppressed) = self.admit_event(None, kind) {
             write(None, Some(address), request, result, suppressed);
         }
     }
@@ -141,7 +141,7 @@ impl AuditLog {
     /// Logs that the node has dropped a message.
     pub(super) fn log_denied_message(&self, from: NodeId) {
         let sender = Sender::from(Caller::Node(from));
-        if let Some(suppressed) = self.admit(Some(sender.principal), EventKind::Message) {
+        if let Some(suppressed) = self.admit_event(Some(sender.principal), EventKind::Message) {
             let result = "it is removed, revoked, or not known to be a member";
             write(Some(&sender), None, "send a message", Err(result), suppressed);
         }
@@ -160,21 +160,21 @@ pub(crate) fn write(
     let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
     let address = address.map(tracing::field::display);
     let suppressed = (suppressed > 0).then_some(suppressed);
-    let request = escaped(TEXT_BYTES_MAX, request);
+    let request = truncate_and_escape(TEXT_BYTES_MAX, request);
     match result {
         Ok(result) => {
-            let result = escaped(TEXT_BYTES_MAX, result);
+            let result = truncate_and_escape(TEXT_BYTES_MAX, result);
             tracing::info!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "allowed");
         }
         Err(result) => {
-            let result = escaped(TEXT_BYTES_MAX, result);
+            let result = truncate_and_escape(TEXT_BYTES_MAX, result);
             tracing::warn!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "refused");
         }
     }
 }
 
 /// Formats a value up to a length, and escapes control characters, so that every subscriber writes one line.
-fn escaped(bytes_max: usize, value: impl fmt::Display) -> String {
+fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
     struct TruncatingWriter {
         output: String,
         bytes_max: usize,
@@ -215,8 +215,8 @@ pub(crate) struct Source {
 impl Source {
     /// Records what a request is, before the node takes it.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> AuditedRequest {
-        let Description { text, logging } = describe(request);
-        AuditedRequest { source: Arc::clone(self), request: text, logging, topics: None }
+        let Description { text, logged_results } = describe(request);
+        AuditedRequest { source: Arc::clone(self), request: text, logged_results, topics: None }
     }
 
     /// Logs that a connection was closed because its certificate is not trusted.
@@ -225,7 +225,7 @@ impl Source {
         AuditedRequest {
             source: self,
             request: "connect".into(),
-            logging: ResultLogging::RefusalsOnly,
+            logged_results: LoggedResults::RefusalsOnly,
             topics: None,
         }
         .write(EventKind::Refusal, Err(reason));
@@ -236,13 +236,13 @@ impl Source {
 pub(crate) struct AuditedRequest {
     source: Arc<Source>,
     request: Cow<'static, str>,
-    logging: ResultLogging,
+    logged_results: LoggedResults,
     topics: Option<TopicNames>,
 }
 
 /// Which results of a request are logged beside refusals, and how its answer is read.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum ResultLogging {
+enum LoggedResults {
     RefusalsOnly,
     AllResults,
     /// All results. An answer is an [`EnrollmentResponse`].
@@ -254,7 +254,7 @@ enum ResultLogging {
 impl AuditedRequest {
     /// Returns the request for the names of topics that the node must get before this one, and the receiver of the names.
     pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
-        if self.logging == ResultLogging::RefusalsOnly {
+        if self.logged_results == LoggedResults::RefusalsOnly {
             return None;
         }
         let lookup_request = TopicNames::lookup_request(&request.clone().into())?;
@@ -264,12 +264,12 @@ impl AuditedRequest {
     }
 
     pub(crate) fn end(mut self, reply: &Reply) {
-        let logging = core::mem::replace(&mut self.logging, ResultLogging::RefusalsOnly);
+        let logged_results = core::mem::replace(&mut self.logged_results, LoggedResults::RefusalsOnly);
         if let Some(reason) = refusal_reason(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
             self.write(EventKind::Refusal, Err(&reason));
-        } else if logging != ResultLogging::RefusalsOnly
-            && let Some(result) = describe_result(logging, reply)
+        } else if logged_results != LoggedResults::RefusalsOnly
+            && let Some(result) = describe_result(logged_results, reply)
         {
             self.write(EventKind::Privileged, Ok(&result));
         }
@@ -277,7 +277,7 @@ impl AuditedRequest {
 
     fn write(&self, kind: EventKind, result: Result<&str, &str>) {
         let Source { audit, sender, address } = &*self.source;
-        if let Some(suppressed) = audit.admit(Some(sender.principal), kind) {
+        if let Some(suppressed) = audit.admit_event(Some(sender.principal), kind) {
             let mut request = self.request.to_string();
             if let Some(topics) = &self.topics {
                 topics.append_to(&mut request);
@@ -289,7 +289,7 @@ impl AuditedRequest {
 
 impl Drop for AuditedRequest {
     fn drop(&mut self) {
-        if self.logging != ResultLogging::RefusalsOnly {
+        if self.logged_results != LoggedResults::RefusalsOnly {
             self.write(EventKind::Privileged, Ok("unknown"));
         }
     }
@@ -307,7 +307,7 @@ fn refusal_reason(reply: &Reply) -> Option<String> {
 
 /// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other reply carries what was asked for")]
-fn describe_result(logging: ResultLogging, reply: &Reply) -> Option<String> {
+fn describe_result(logged_results: LoggedResults, reply: &Reply) -> Option<String> {
     let describe_failure = |reason: &dyn fmt::Display| format!("failed: {reason}");
     Some(match reply {
         Reply::Rejected(
@@ -319,10 +319,10 @@ fn describe_result(logging: ResultLogging, reply: &Reply) -> Option<String> {
         Reply::Unknown => "unknown".to_owned(),
         Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => describe_failure(refusal),
         Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
-        Reply::Answer { .. } if logging == ResultLogging::PolicyChange => {
+        Reply::Answer { .. } if logged_results == LoggedResults::PolicyChange => {
             describe_failure(&reply.node_answer::<PolicyError>()?)
         }
-        Reply::Answer { .. } if logging == ResultLogging::Enrollment => match reply.node_answer()? {
+        Reply::Answer { .. } if logged_results == LoggedResults::Enrollment => match reply.node_answer()? {
             EnrollmentResponse::NeedsProof => return None,
             EnrollmentResponse::Pending => "pending".to_owned(),
             EnrollmentResponse::Refused(refusal) => describe_failure(&refusal),
@@ -336,17 +336,17 @@ fn describe_result(logging: ResultLogging, reply: &Reply) -> Option<String> {
 /// What the audit log says about a request. It has none of the request's data.
 struct Description {
     text: Cow<'static, str>,
-    logging: ResultLogging,
+    logged_results: LoggedResults,
 }
 
 impl Description {
     /// Describes a request that is logged only if it is refused.
     fn ordinary(text: &'static str) -> Description {
-        Description { text: text.into(), logging: ResultLogging::RefusalsOnly }
+        Description { text: text.into(), logged_results: LoggedResults::RefusalsOnly }
     }
 
     fn privileged(text: impl Into<Cow<'static, str>>) -> Description {
-        Description { text: text.into(), logging: ResultLogging::AllResults }
+        Description { text: text.into(), logged_results: LoggedResults::AllResults }
     }
 }
 
@@ -394,7 +394,7 @@ fn describe_decoded(request: RemoteRequest) -> Description {
         RemoteRequest::AddMember { node, address, .. } => {
             Description::privileged(format!("add node {node} at {address}"))
         }
-        RemoteRequest::ChangeMembers(steps) => Description::privileged(escaped(
+        RemoteRequest::ChangeMembers(steps) => Description::privileged(truncate_and_escape(
             METADATA_COMMAND_BYTES_MAX,
             format_args!("change the members: {steps:?}"),
         )),
@@ -419,7 +419,10 @@ fn describe_proposal(proposal: &Proposal) -> Description {
             Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
                 Description::ordinary("raise the feature level")
             }
-            other => Description::privileged(escaped(METADATA_COMMAND_BYTES_MAX, format_args!("{other:?}"))),
+            other => Description::privileged(truncate_and_escape(
+                METADATA_COMMAND_BYTES_MAX,
+                format_args!("{other:?}"),
+            )),
         },
     }
 }
@@ -442,14 +445,15 @@ fn describe_node_request(request: NodeRequest) -> Description {
         NodeRequest::Export(_, ExportRequest::Begin { .. }) => Description::privileged("export the state"),
         NodeRequest::Export(..) => Description::ordinary("continue an export"),
         NodeRequest::Policy => Description::privileged("read the access policy"),
-        NodeRequest::ChangePolicy(change) => {
-            Description { text: escaped(TEXT_BYTES_MAX, change).into(), logging: ResultLogging::PolicyChange }
-        }
+        NodeRequest::ChangePolicy(change) => Description {
+            text: truncate_and_escape(TEXT_BYTES_MAX, change).into(),
+            logged_results: LoggedResults::PolicyChange,
+        },
         NodeRequest::EndSessions(Termination { sessions, release }) => {
             let sessions = Vec::from_iter(sessions.iter().map(ToString::to_string)).join(", ");
             let when = if release == Release::UnsafeImmediate { " immediately" } else { "" };
             let text = format!("end{when} the sessions {sessions}").into();
-            Description { text, logging: ResultLogging::PolicyChange }
+            Description { text, logged_results: LoggedResults::PolicyChange }
         }
         // Only the first page of the list is logged.
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
@@ -460,9 +464,10 @@ fn describe_node_request(request: NodeRequest) -> Description {
         NodeRequest::Enroll(EnrollmentRequest::Uncertified | EnrollmentRequest::Preview(_)) => {
             Description::ordinary("read the joins")
         }
-        NodeRequest::Enroll(request) => {
-            Description { text: describe_enrollment(request).into(), logging: ResultLogging::Enrollment }
-        }
+        NodeRequest::Enroll(request) => Description {
+            text: describe_enrollment(request).into(),
+            logged_results: LoggedResults::Enrollment,
+        },
     }
 }
 

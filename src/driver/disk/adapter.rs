@@ -18,12 +18,12 @@ pub(crate) struct DiskWorkers<D> {
     node: NodeId,
     /// Results that need no waiting.
     ready_results: VecDeque<NodeInput>,
-    jobs: Vec<PendingInput>,
+    pending_inputs: Vec<PendingInput>,
 }
 
 impl<D> DiskWorkers<D> {
     pub(crate) fn new(disk: D, node: NodeId) -> DiskWorkers<D> {
-        DiskWorkers { disk, node, ready_results: VecDeque::new(), jobs: Vec::new() }
+        DiskWorkers { disk, node, ready_results: VecDeque::new(), pending_inputs: Vec::new() }
     }
 }
 
@@ -41,13 +41,13 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             StoreOperation::Upkeep(task) => {
                 let node = self.node;
                 let result = self.disk.upkeep(task);
-                self.jobs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
+                self.pending_inputs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
             }
             StoreOperation::CheckFreeSpace if self.disk.regains_room() => {
                 self.ready_results.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
             }
             StoreOperation::CheckFreeSpace | StoreOperation::Tidy => {}
-            StoreOperation::Finish => self.jobs.clear(),
+            StoreOperation::Finish => self.pending_inputs.clear(),
         }
     }
 
@@ -57,13 +57,13 @@ impl<D: Disk> Workers for DiskWorkers<D> {
         match work {
             JobWork::BuildSnapshot(job) => self.disk.build(job),
             JobWork::SaveSnapshot(snapshot) => self.disk.save(snapshot),
-            JobWork::Background(job) => self.jobs.push(self.disk.run(job)),
+            JobWork::Background(job) => self.pending_inputs.push(self.disk.run(job)),
         }
     }
 
     fn next_result(&mut self) -> impl Future<Output = NodeInput> + Send {
         let ready_results = &mut self.ready_results;
-        let jobs = &mut self.jobs;
+        let pending_inputs = &mut self.pending_inputs;
         let next_completion = self.disk.completed();
         async move {
             if let Some(input) = ready_results.pop_front() {
@@ -72,14 +72,14 @@ impl<D: Disk> Workers for DiskWorkers<D> {
             tokio::select! {
                 biased;
                 completion = next_completion => into_input(completion).into(),
-                input = take_first_ready(jobs) => input.into(),
+                input = take_first_ready(pending_inputs) => input.into(),
             }
         }
     }
 
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         // The only job after the last task drops the state machine.
-        let last_job = self.jobs.pop();
+        let last_job = self.pending_inputs.pop();
         let close_disk = self.disk.close();
         let await_last_job = async move {
             if let Some(job) = last_job {

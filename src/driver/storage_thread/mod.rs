@@ -52,8 +52,8 @@ struct Queue<T> {
     /// All operations but reads, in order.
     writes: VecDeque<(OperationKind, T)>,
     reads: VecDeque<QueuedRead<T>>,
-    writes_queued: u64,
-    writes_taken: u64,
+    queued_write_count: u64,
+    taken_write_count: u64,
     /// Whether the last operation was a write.
     last_was_write: bool,
 }
@@ -69,17 +69,17 @@ impl<T> Queue<T> {
         Queue {
             writes: VecDeque::new(),
             reads: VecDeque::new(),
-            writes_queued: 0,
-            writes_taken: 0,
+            queued_write_count: 0,
+            taken_write_count: 0,
             last_was_write: false,
         }
     }
 
     fn push(&mut self, kind: OperationKind, operation: T) {
         if kind == OperationKind::Read {
-            self.reads.push_back(QueuedRead { writes_before: self.writes_queued, operation });
+            self.reads.push_back(QueuedRead { writes_before: self.queued_write_count, operation });
         } else {
-            self.writes_queued += 1;
+            self.queued_write_count += 1;
             self.writes.push_back((kind, operation));
         }
     }
@@ -90,12 +90,12 @@ impl<T> Queue<T> {
             self.last_was_write || self.writes.front().is_none_or(|(kind, _)| *kind == OperationKind::Last);
         self.last_was_write = false;
         if is_turn_of_reads
-            && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.writes_taken)
+            && let Some(read) = self.reads.pop_front_if(|read| read.writes_before <= self.taken_write_count)
         {
             return Some((OperationKind::Read, read.operation));
         }
         let write = self.writes.pop_front()?;
-        self.writes_taken += 1;
+        self.taken_write_count += 1;
         self.last_was_write = true;
         Some(write)
     }

@@ -187,15 +187,15 @@ impl<R: Read> Reader<R> {
     pub(super) fn read_head(&mut self) -> Result<(Head, bool), BackupError> {
         let mut state = Vec::new();
         let mut entries = Vec::new();
-        let mut is_of_cluster = false;
+        let mut is_cluster_backup = false;
         loop {
             match self.read_frame()? {
-                BackupFrame::Head(head) if !is_of_cluster => return Ok((*head, false)),
+                BackupFrame::Head(head) if !is_cluster_backup => return Ok((*head, false)),
                 BackupFrame::Head(head) => {
                     let snapshot = Snapshot { state: state.into(), ..head.snapshot };
                     return Ok((Head { snapshot, entries, ..*head }, true));
                 }
-                BackupFrame::OfCluster => is_of_cluster = true,
+                BackupFrame::OfCluster => is_cluster_backup = true,
                 BackupFrame::Snapshot(bytes) => state.extend_from_slice(&bytes),
                 BackupFrame::Entries(more_entries) => entries.extend(more_entries),
                 BackupFrame::Part(_)

@@ -28,9 +28,9 @@ pub struct Backup<R> {
     head: Head,
     /// The node as which it is restored.
     owner: Owner,
-    is_of_cluster: bool,
+    is_cluster_backup: bool,
     /// Time from which the new index and term are derived.
-    wall_time: WallSeconds,
+    wall_clock: WallSeconds,
     /// The database into which a state on disk is restored.
     database: Option<DatabaseHandle>,
     /// The rules of that database, unless its state machine has loaded the backup.
@@ -60,7 +60,7 @@ impl<R: Read> Backup<R> {
 
     pub(crate) fn check_owner(&self, owner: &Owner) -> Result<(), BackupError> {
         let is_member = || {
-            self.is_of_cluster
+            self.is_cluster_backup
                 && self.owner.cluster == owner.cluster
                 && self.survivor().is_ok_and(|recovery| recovery.members.contains(owner.node))
         };
@@ -77,13 +77,13 @@ impl<R: Read> Backup<R> {
     /// [`BackupError`] if the input is not a readable backup. Nothing was changed.
     pub fn read(input: R) -> Result<Backup<R>, BackupError> {
         let mut reader = Reader::begin(input)?;
-        let (head, is_of_cluster) = reader.read_head()?;
+        let (head, is_cluster_backup) = reader.read_head()?;
         Ok(Backup {
             reader,
             owner: head.owner.clone(),
             head,
-            is_of_cluster,
-            wall_time: system_time(),
+            is_cluster_backup,
+            wall_clock: system_time(),
             database: None,
             unchecked_rules: None,
             imported_snapshot: None,
@@ -185,8 +185,8 @@ impl<R: Read> Backup<R> {
 
     /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
     #[must_use]
-    pub fn at(self, wall: WallSeconds) -> Backup<R> {
-        Backup { wall_time: wall, ..self }
+    pub fn at(self, wall_clock: WallSeconds) -> Backup<R> {
+        Backup { wall_clock, ..self }
     }
 
     /// Returns the forced recovery that a restore would perform, without changing anything.
@@ -198,7 +198,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
-        self.forced_recovery_with(self.is_of_cluster.then(|| Copies::complete(self.owner.node)))
+        self.forced_recovery_with(self.is_cluster_backup.then(|| Copies::complete(self.owner.node)))
     }
 
     /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
@@ -208,7 +208,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
     pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
-        let (logs, copies) = self.read_rest(|_batch| Ok(()), |_database_part| Ok(()))?;
+        let (logs, copies) = self.read_remaining_frames(|_batch| Ok(()), |_database_part| Ok(()))?;
         Ok((self.forced_recovery_with(copies)?, logs.gaps))
     }
 
@@ -216,7 +216,7 @@ impl<R: Read> Backup<R> {
         let mut recovery = self.durable().survive_from(
             self.head.owner.node,
             self.owner.node,
-            self.wall_time,
+            self.wall_clock,
             (Origin::Restore, self.new_cluster_id),
         )?;
         if let Some(imported_snapshot) = &self.imported_snapshot {
@@ -262,11 +262,12 @@ impl<R: Read> Backup<R> {
         }
         let mut restorer = database.map(|database| database.restorer());
         let durable = self.durable();
-        let import = |part: &[u8]| {
+        let import_database_part = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
             Ok(restorer.put(part, |index| Ok(durable.version_at(index)?))?)
         };
-        let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
+        let (logs, copies) =
+            self.read_remaining_frames(|batch| Ok(storage.write(batch)?), import_database_part)?;
         for gap in &logs.gaps {
             tracing::warn!("the backup lacks {gap}");
         }
@@ -285,25 +286,27 @@ impl<R: Read> Backup<R> {
     }
 
     /// Reads to the end of the backup, and passes on its records and the parts of its database.
-    fn read_rest(
+    fn read_remaining_frames(
         &mut self,
-        mut write: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
-        mut import: impl FnMut(&[u8]) -> Result<(), BackupError>,
+        mut write_batch: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
+        mut import_database_part: impl FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
-        let metadata = if self.is_of_cluster { Some(self.durable().metadata()?) } else { None };
+        let metadata = if self.is_cluster_backup { Some(self.durable().metadata()?) } else { None };
         let mut logs = RestoredLogs::default();
         let mut copies = None;
         loop {
             match (self.reader.read_frame()?, &metadata) {
-                (BackupFrame::Part(changes), _) => write(&logs.batch_for_part(changes, metadata.as_ref())?)?,
-                (BackupFrame::Database(part), _) => import(&part)?,
+                (BackupFrame::Part(changes), _) => {
+                    write_batch(&logs.batch_for_part(changes, metadata.as_ref())?)?
+                }
+                (BackupFrame::Database(part), _) => import_database_part(&part)?,
                 (BackupFrame::Copied(topics, gaps), Some(metadata)) => {
                     logs.gaps = gaps;
                     copies = Some(logs.copies(&self.owner, metadata, &topics));
                 }
                 // The backup of a cluster must have a `Copied` frame, and no other backup may.
                 (BackupFrame::End(part_count), _)
-                    if part_count == logs.part_count && copies.is_some() == self.is_of_cluster =>
+                    if part_count == logs.part_count && copies.is_some() == self.is_cluster_backup =>
                 {
                     return Ok((logs, copies));
                 }

@@ -17,7 +17,7 @@ type LogKey = (u64, u32);
 type BatchKey = (u64, u32, u64);
 /// The offsets that a log has.
 #[derive(Clone, Copy, Default, Deserialize, Serialize)]
-struct Extent {
+struct LogBounds {
     start: Offset,
     end: Offset,
     high_watermark: Offset,
@@ -37,16 +37,16 @@ impl RedbStorage {
     }
 
     pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
-        let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let mut logs = Logs::default();
-        for record in extents.iter().map_err(|error| self.storage_error(error))? {
-            let (key, value) = record.map_err(|error| self.storage_error(error))?;
-            let Extent { start, end, high_watermark } = self.decode_extent(key.value(), value.value())?;
+        for row in bounds_table.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = row.map_err(|error| self.storage_error(error))?;
+            let LogBounds { start, end, high_watermark } = self.decode_bounds(key.value(), value.value())?;
             logs.begin(partition(key.value()), start, end, high_watermark);
         }
-        for record in batches.iter().map_err(|error| self.storage_error(error))? {
-            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+        for row in batches.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = row.map_err(|error| self.storage_error(error))?;
             let batch = self.decode_batch(key.value(), value.value())?;
             let (topic, number, _) = key.value();
             if let Some(log) = logs.get_mut(partition((topic, number))) {
@@ -60,7 +60,7 @@ impl RedbStorage {
         }
     }
 
-    pub(super) fn change_logs(
+    pub(super) fn apply_log_changes(
         &self,
         transaction: &WriteTransaction,
         changes: &[Change],
@@ -68,25 +68,25 @@ impl RedbStorage {
         if changes.is_empty() {
             return Ok(());
         }
-        let mut extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let mut bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
         let mut batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         for change in changes {
-            self.change_log(&mut extents, &mut batches, change)?;
+            self.apply_log_change(&mut bounds_table, &mut batches, change)?;
         }
         Ok(())
     }
 
-    fn change_log(
+    fn apply_log_change(
         &self,
-        extents: &mut LogTable<'_>,
+        bounds_table: &mut LogTable<'_>,
         batches: &mut BatchTable<'_>,
         change: &Change,
     ) -> Result<(), StorageError> {
         let (topic, number) = key(change.partition);
-        let stored_extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
-        let stored_extent =
-            stored_extent.map(|value| self.decode_extent((topic, number), value.value())).transpose()?;
-        let Extent { mut start, mut end, mut high_watermark } = stored_extent.unwrap_or_default();
+        let stored_bounds = bounds_table.get((topic, number)).map_err(|error| self.storage_error(error))?;
+        let stored_bounds =
+            stored_bounds.map(|value| self.decode_bounds((topic, number), value.value())).transpose()?;
+        let LogBounds { mut start, mut end, mut high_watermark } = stored_bounds.unwrap_or_default();
         match &change.what {
             What::Append(batch) => {
                 self.put_batch(batches, (topic, number), batch)?;
@@ -95,14 +95,14 @@ impl RedbStorage {
             What::Truncate(offset) => {
                 self.drop_batches(batches, (topic, number), offset.value(), u64::MAX)?;
                 self.shorten_last_batch(batches, (topic, number), *offset)?;
-                self.drop_trimmed(batches, (topic, number), start)?;
+                self.drop_trimmed_batches(batches, (topic, number), start)?;
                 end = end.min(*offset).max(start);
                 high_watermark = high_watermark.min(end);
             }
             What::Trim(new_start) => {
                 start = start.max(*new_start);
                 end = end.max(start);
-                self.drop_trimmed(batches, (topic, number), start)?;
+                self.drop_trimmed_batches(batches, (topic, number), start)?;
             }
             What::Restart(new_start) => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
@@ -113,16 +113,17 @@ impl RedbStorage {
             What::Committed(offset) => high_watermark = *offset,
             What::Remove => {
                 self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
-                extents.remove((topic, number)).map_err(|error| self.storage_error(error))?;
+                bounds_table.remove((topic, number)).map_err(|error| self.storage_error(error))?;
                 return Ok(());
             }
         }
         let creates_log = matches!(change.what, What::Append(_) | What::Restart(_));
-        if stored_extent.is_none() && !creates_log {
+        if stored_bounds.is_none() && !creates_log {
             return Ok(());
         }
-        let record = encode_record(&checksum_key(topic, number, 0), &Extent { start, end, high_watermark });
-        extents.insert((topic, number), record.as_slice()).map_err(|error| self.storage_error(error))?;
+        let record =
+            encode_record(&checksum_key(topic, number, 0), &LogBounds { start, end, high_watermark });
+        bounds_table.insert((topic, number), record.as_slice()).map_err(|error| self.storage_error(error))?;
         Ok(())
     }
 
@@ -153,7 +154,7 @@ impl RedbStorage {
     }
 
     /// Returns the last batch that begins before `end`, if there is one.
-    fn last_batch(
+    fn last_batch_before(
         &self,
         batches: &impl ReadableTable<BatchKey, &'static [u8]>,
         (topic, number): LogKey,
@@ -174,7 +175,7 @@ impl RedbStorage {
         key: LogKey,
         end: Offset,
     ) -> Result<(), StorageError> {
-        let Some(mut last_batch) = self.last_batch(batches, key, end.value())? else { return Ok(()) };
+        let Some(mut last_batch) = self.last_batch_before(batches, key, end.value())? else { return Ok(()) };
         if last_batch.end() > end {
             last_batch.count =
                 u32::try_from(end.value() - last_batch.first.value()).unwrap_or(last_batch.count);
@@ -183,14 +184,14 @@ impl RedbStorage {
         Ok(())
     }
 
-    fn drop_trimmed(
+    fn drop_trimmed_batches(
         &self,
         batches: &mut BatchTable<'_>,
         key: LogKey,
         start: Offset,
     ) -> Result<(), StorageError> {
         let straddling_batch =
-            self.last_batch(batches, key, start.value())?.filter(|batch| batch.end() > start);
+            self.last_batch_before(batches, key, start.value())?.filter(|batch| batch.end() > start);
         let first_kept_offset = straddling_batch.map_or(start, |batch| batch.first).value();
         if first_kept_offset == 0 {
             return Ok(());
@@ -203,14 +204,14 @@ impl RedbStorage {
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let (topic, number) = key(read.partition);
         let candidate_batch =
-            self.last_batch(&batches, (topic, number), read.from.value().saturating_add(1))?;
+            self.last_batch_before(&batches, (topic, number), read.from.value().saturating_add(1))?;
         let first_offset =
             candidate_batch.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
         let range = (topic, number, first_offset.value())..=(topic, number, u64::MAX);
         let mut batches_read: Vec<Batch> = Vec::new();
         let mut remaining_bytes = read.bytes;
-        for record in batches.range(range).map_err(|error| self.storage_error(error))? {
-            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+        for row in batches.range(range).map_err(|error| self.storage_error(error))? {
+            let (key, value) = row.map_err(|error| self.storage_error(error))?;
             let batch = match self.decode_batch(key.value(), value.value()) {
                 // The read that begins at a damaged batch fails, so that the node knows which one to repair.
                 Err(_) if !batches_read.is_empty() => break,
@@ -271,14 +272,14 @@ impl RedbStorage {
             let (_, _, next_first) = key.value();
             return Ok(Offset::new(next_first));
         }
-        let extents = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
-        let extent = extents.get((topic, number)).map_err(|error| self.storage_error(error))?;
-        let extent =
-            extent.ok_or_else(|| damage_error(&self.place, &name((topic, number)), "it is missing"))?;
-        Ok(self.decode_extent((topic, number), extent.value())?.end)
+        let bounds_table = transaction.open_table(LOGS).map_err(|error| self.storage_error(error))?;
+        let bounds = bounds_table.get((topic, number)).map_err(|error| self.storage_error(error))?;
+        let bounds =
+            bounds.ok_or_else(|| damage_error(&self.place, &name((topic, number)), "it is missing"))?;
+        Ok(self.decode_bounds((topic, number), bounds.value())?.end)
     }
 
-    fn decode_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {
+    fn decode_bounds(&self, (topic, number): LogKey, value: &[u8]) -> Result<LogBounds, StorageError> {
         self.decode_record(&name((topic, number)), &checksum_key(topic, number, 0), value)
     }
 

@@ -74,7 +74,7 @@ type PartKey = (u64, u64, u64);
 type SnapshotTable<'a> = redb::Table<'a, PartKey, &'static [u8]>;
 
 /// Returns the range of keys of all parts of a snapshot.
-fn parts_of(position: Position) -> core::ops::RangeInclusive<PartKey> {
+fn part_keys_of(position: Position) -> core::ops::RangeInclusive<PartKey> {
     let index = position.index.value();
     let term = position.term.value();
     (index, term, 0)..=(index, term, u64::MAX)
@@ -250,8 +250,8 @@ impl RedbStorage {
         let meta = transaction.open_table(META).map_err(|error| self.storage_error(error))?;
         let log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
         let mut entries = Vec::new();
-        for record in log.iter().map_err(|error| self.storage_error(error))? {
-            let (key, value) = record.map_err(|error| self.storage_error(error))?;
+        for row in log.iter().map_err(|error| self.storage_error(error))? {
+            let (key, value) = row.map_err(|error| self.storage_error(error))?;
             let name = format!("log entry {}", key.value());
             let entry: Entry = self.decode_record(&name, &key.value().to_le_bytes(), value.value())?;
             if entry.at.index != LogIndex::new(key.value()) {
@@ -289,7 +289,7 @@ impl RedbStorage {
         let transaction = self.begin_write()?;
         self.write_meta(&transaction, batch)?;
         self.write_entries(&transaction, batch)?;
-        self.change_logs(&transaction, &batch.logs)?;
+        self.apply_log_changes(&transaction, &batch.logs)?;
         transaction.commit().map_err(|error| self.storage_error(error))
     }
 
@@ -353,7 +353,8 @@ impl RedbStorage {
         snapshots: &mut SnapshotTable<'_>,
         snapshot: &Snapshot,
     ) -> Result<(), StorageError> {
-        let mut parts = snapshots.range(parts_of(snapshot.at)).map_err(|error| self.storage_error(error))?;
+        let mut parts =
+            snapshots.range(part_keys_of(snapshot.at)).map_err(|error| self.storage_error(error))?;
         let is_saved = parts.next().is_some();
         drop(parts);
         if !is_saved {
@@ -383,7 +384,8 @@ impl RedbStorage {
             let current = self.read_meta::<SnapshotRecord>(&meta, "snapshot")?.map(|current| current.at);
             let mut snapshots =
                 transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
-            let is_current = |key: PartKey| current.is_some_and(|position| parts_of(position).contains(&key));
+            let is_current =
+                |key: PartKey| current.is_some_and(|position| part_keys_of(position).contains(&key));
             snapshots
                 .retain_in::<PartKey, _>(.., |key, _| is_current(key))
                 .map_err(|error| self.storage_error(error))?;
@@ -401,7 +403,9 @@ impl RedbStorage {
     ) -> Result<Snapshot, StorageError> {
         let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
         let mut state = BytesMut::new();
-        for part in snapshots.range(parts_of(stored_record.at)).map_err(|error| self.storage_error(error))? {
+        for part in
+            snapshots.range(part_keys_of(stored_record.at)).map_err(|error| self.storage_error(error))?
+        {
             let (_, part) = part.map_err(|error| self.storage_error(error))?;
             state.extend_from_slice(part.value());
         }

@@ -250,7 +250,7 @@ impl LoadedSegment {
     }
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
-    pub(super) fn valid_record(&mut self, offset: u64) -> Option<RecordHeader> {
+    pub(super) fn valid_record_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.record_header(offset).or_else(|| self.rebuild_header(offset))?;
         self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
         if self.header.is_valid_body(offset, header, self.body(offset, header)) {
@@ -295,7 +295,7 @@ impl LoadedSegment {
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
     pub(super) fn decode_despite_damaged_payload(&mut self, offset: u64) -> Option<DecodedRecord> {
-        match self.valid_record(offset) {
+        match self.valid_record_header(offset) {
             Some(header) => self.decode(offset, header).ok(),
             None => self.decode_with_damaged_payload(offset),
         }
@@ -373,7 +373,7 @@ impl LoadedSegment {
 /// Reads the first record of a segment, if it is valid.
 pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner_hash: u64) -> Option<DecodedRecord> {
     let mut content = LoadedSegment::load_with_bad_blocks_zeroed(folder, number, owner_hash).ok()?;
-    let header = content.valid_record(SEGMENT_HEADER_BYTES)?;
+    let header = content.valid_record_header(SEGMENT_HEADER_BYTES)?;
     content.decode(SEGMENT_HEADER_BYTES, header).ok()
 }
 

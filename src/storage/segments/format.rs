@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use super::logs::{LogRecord, LogState};
+use super::logs::{LogBounds, LogRecord};
 use crate::base::id::{BootId, LogIndex};
 use crate::formation;
 use crate::raft::{Entry, HardState, Membership, Position};
@@ -19,7 +19,7 @@ pub(super) struct State {
     /// Last entry of the log. The earlier segments are needed until a snapshot covers it.
     pub(super) last_index: LogIndex,
     /// Extents of the partition logs. Filled in only when a segment begins.
-    pub(super) logs: Vec<LogState>,
+    pub(super) logs: Vec<LogBounds>,
 }
 
 /// Position and members of a snapshot, whose state is in a file of its own.

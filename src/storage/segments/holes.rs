@@ -24,7 +24,7 @@ impl SegmentLog {
             }
             if self.index.is_in_use(number) {
                 // The moved batches must not use up the reserve.
-                if self.ensure_next_file()? {
+                if self.try_ensure_next_file()? {
                     self.start_moving(number);
                 }
                 break;

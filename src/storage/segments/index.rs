@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::logs::{LocatedChange, LogState, PayloadLocation};
+use super::logs::{LocatedChange, LogBounds, PayloadLocation};
 use crate::base::id::{LeaderEpoch, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
@@ -107,7 +107,7 @@ impl Log {
 
 impl Index {
     /// Gives a log this extent. The batches that it lacks are still to be found, where they were moved.
-    pub(super) fn extend_to(&mut self, LogState { partition, start, end, high_watermark }: LogState) {
+    pub(super) fn set_bounds(&mut self, LogBounds { partition, start, end, high_watermark }: LogBounds) {
         let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
         log.start = start;
         log.end = end;
@@ -159,14 +159,14 @@ impl Index {
     }
 
     /// Returns the extents of all logs.
-    pub(super) fn states(&self) -> Vec<LogState> {
-        let state = |(partition, log): (&PartitionId, &Log)| LogState {
+    pub(super) fn log_bounds(&self) -> Vec<LogBounds> {
+        let bounds_of = |(partition, log): (&PartitionId, &Log)| LogBounds {
             partition: *partition,
             start: log.start,
             end: log.end,
             high_watermark: log.high_watermark,
         };
-        self.logs.iter().map(state).collect()
+        self.logs.iter().map(bounds_of).collect()
     }
 
     /// Returns the parts of a log from the offset `from` on.
@@ -226,7 +226,7 @@ impl Index {
         // At a start, the earlier place of the batch may be in a segment that was released.
         let has_old_extent = log.extents.get(position).is_some_and(|old_extent| old_extent.first <= from);
         let old_extent = if has_old_extent && let Some(old_extent) = log.extents.remove(position) {
-            subtract_live(&mut self.live, &old_extent);
+            subtract_from_live_data(&mut self.live, &old_extent);
             old_extent
         } else {
             new_extent
@@ -263,13 +263,13 @@ impl Index {
             What::Restart(start) => {
                 let old_log = logs.insert(partition, Log::new(*start));
                 for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
-                    subtract_live(live, removed_extent);
+                    subtract_from_live_data(live, removed_extent);
                 }
             }
             What::Remove => {
                 let old_log = logs.remove(&partition);
                 for removed_extent in old_log.iter().flat_map(|log| &log.extents) {
-                    subtract_live(live, removed_extent);
+                    subtract_from_live_data(live, removed_extent);
                 }
             }
             What::Truncate(end) => {
@@ -320,15 +320,15 @@ impl Log {
         let end = self.end;
         let is_outside = |extent: &mut LogExtent| extent.first < start || end < extent.end;
         while let Some(first_extent) = self.extents.pop_front_if(is_outside) {
-            subtract_live(live, &first_extent);
-            if let Some(remainder) = add_live(live, first_extent.slice(start, end)) {
+            subtract_from_live_data(live, &first_extent);
+            if let Some(remainder) = add_to_live_data(live, first_extent.slice(start, end)) {
                 self.extents.push_front(remainder);
                 break;
             }
         }
         while let Some(last_extent) = self.extents.pop_back_if(is_outside) {
-            subtract_live(live, &last_extent);
-            if let Some(remainder) = add_live(live, last_extent.slice(start, end)) {
+            subtract_from_live_data(live, &last_extent);
+            if let Some(remainder) = add_to_live_data(live, last_extent.slice(start, end)) {
                 self.extents.push_back(remainder);
                 break;
             }
@@ -337,7 +337,7 @@ impl Log {
 }
 
 /// Adds what remains of an extent to the live data of its segment. Returns it, unless it is empty.
-fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option<LogExtent> {
+fn add_to_live_data(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option<LogExtent> {
     if remainder.is_empty() {
         return None;
     }
@@ -348,7 +348,7 @@ fn add_live(live: &mut SortedMap<u64, LiveData>, remainder: LogExtent) -> Option
 }
 
 /// Subtracts a removed extent from the live data of its segment.
-fn subtract_live(live: &mut SortedMap<u64, LiveData>, removed_extent: &LogExtent) {
+fn subtract_from_live_data(live: &mut SortedMap<u64, LiveData>, removed_extent: &LogExtent) {
     let Some(live_data) = live.get_mut(&removed_extent.segment) else { return };
     live_data.extents -= 1;
     live_data.bytes -= removed_extent.bytes;

@@ -70,7 +70,7 @@ impl PayloadLocation {
 
 /// Extent of a partition's log. The state at the beginning of each segment contains it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct LogState {
+pub(super) struct LogBounds {
     pub(super) partition: PartitionId,
     pub(super) start: Offset,
     pub(super) end: Offset,
@@ -286,9 +286,9 @@ pub(super) fn replay(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
 }
 
 /// Makes logs of these extents. Their batches are added later.
-pub(super) fn from_states(states: &[LogState]) -> Logs<()> {
+pub(super) fn from_bounds(bounds: &[LogBounds]) -> Logs<()> {
     let mut logs = Logs::default();
-    for LogState { partition, start, end, high_watermark } in states {
+    for LogBounds { partition, start, end, high_watermark } in bounds {
         logs.begin(*partition, *start, *end, *high_watermark);
     }
     logs

@@ -166,7 +166,7 @@ impl SegmentLog {
         if is_compacted {
             let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
             lock(&self.snapshot_state).current = snapshot_position;
-            self.spares.record_demand(segment_number - self.last_compaction_segment);
+            self.spares.record_segments_per_snapshot(segment_number - self.last_compaction_segment);
             self.last_compaction_segment = segment_number;
             if self.has_reported_full {
                 self.snapshots.remove_obsolete()?;
@@ -213,7 +213,7 @@ impl SegmentLog {
         } else if has_holes {
             true
         } else if self.displaces_trailer(needed_bytes, batch_count) {
-            self.ensure_next_file()?
+            self.try_ensure_next_file()?
         } else {
             false
         };
@@ -221,7 +221,7 @@ impl SegmentLog {
             return Ok(false);
         }
         let batch_record = core::mem::take(&mut self.buffer);
-        self.state.logs = self.index.states();
+        self.state.logs = self.index.log_bounds();
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
         let state_and_record_bytes = needed_bytes + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         if lacks_state {

@@ -26,7 +26,7 @@ impl SegmentLog {
 
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
     pub(super) fn move_next_batches(&mut self, log_writes: &mut LogWrites) -> io::Result<bool> {
-        if !self.is_moving() {
+        if !self.can_continue_moving() {
             return Ok(false);
         }
         let mut moved_writes = LogWrites::default();

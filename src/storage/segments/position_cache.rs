@@ -33,7 +33,7 @@ pub(super) struct PositionCache {
 #[derive(Debug, Default)]
 struct CachedSegment {
     /// The cache's `lookup_count` at the last lookup of this segment.
-    last_used: u64,
+    last_lookup: u64,
     positions: BatchPositions,
 }
 
@@ -52,7 +52,7 @@ impl PositionCache {
 
     /// Adds the segment that receives records from now on. It is not evicted, because its trailer is yet to be written.
     pub(super) fn add_current(&mut self, segment: u64, positions: BatchPositions) {
-        self.segments.insert(segment, CachedSegment { last_used: self.lookup_count, positions });
+        self.segments.insert(segment, CachedSegment { last_lookup: self.lookup_count, positions });
         self.evict(segment);
     }
 
@@ -118,11 +118,11 @@ impl PositionCache {
         self.lookup_count += 1;
         if !self.contains(segment_number) {
             let positions = scan(folder, owner_hash, segment)?;
-            self.segments.insert(segment_number, CachedSegment { last_used: self.lookup_count, positions });
+            self.segments.insert(segment_number, CachedSegment { last_lookup: self.lookup_count, positions });
             self.evict(segment_number);
         }
         let cached = self.segments.entry(segment_number).or_default();
-        cached.last_used = self.lookup_count;
+        cached.last_lookup = self.lookup_count;
         Ok(&cached.positions)
     }
 
@@ -135,7 +135,8 @@ impl PositionCache {
                 .segments
                 .iter()
                 .filter(|(segment, _)| **segment != pinned_segment && Some(**segment) != newest_segment);
-            let Some((&least_recent_segment, cached)) = candidates.min_by_key(|(_, cached)| cached.last_used)
+            let Some((&least_recent_segment, cached)) =
+                candidates.min_by_key(|(_, cached)| cached.last_lookup)
             else {
                 break;
             };

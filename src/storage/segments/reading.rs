@@ -67,7 +67,7 @@ impl SegmentLog {
 
     /// Reads batches, up to the first one that is damaged. Does not look for the cause.
     pub(super) fn read_intact(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
-        let entries = self.select(read)?;
+        let entries = self.select_batches(read)?;
         let are_close = |previous: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
             let gap = next.records.range().start.checked_sub(previous.records.range().end);
             let gap_max = GAP_BYTES_MAX.min(next.records.range().len() + GAP_ALLOWANCE_BYTES);
@@ -88,7 +88,7 @@ impl SegmentLog {
     }
 
     /// Finds the batches of a read. Only the first segment is scanned for them, if that is necessary.
-    fn select(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
+    fn select_batches(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let mut selected = Vec::new();
         let mut from = read.from;
         let mut remaining_bytes = read.bytes;

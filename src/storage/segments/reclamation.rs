@@ -54,7 +54,7 @@ const RATIONED_MARGIN_DIVISOR: u64 = 1024;
 /// Upper bound on the size of the empty record that confirms a batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
 /// The index of a snapshot that would replace the entries of all segments.
-const ALL_ENTRIES: u64 = u64::MAX;
+const INDEX_COVERING_ALL_ENTRIES: u64 = u64::MAX;
 /// Maximum size of an entry or a change in a record without its payload, in bytes.
 const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
 
@@ -151,11 +151,11 @@ impl SegmentLog {
 
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim(&mut self) -> io::Result<bool> {
-        while !self.ensure_next_file()? {
+        while !self.try_ensure_next_file()? {
             let previous_count = self.spares.count();
             while self.spares.count() <= previous_count {
                 if !self.reclaim_step()? {
-                    return Ok(self.spares.count() > self.reserved_files());
+                    return Ok(self.spares.count() > self.reserved_file_count());
                 }
             }
         }
@@ -163,7 +163,7 @@ impl SegmentLog {
     }
 
     /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVED_FILES_MAX`].
-    pub(super) fn reserved_files(&self) -> usize {
+    pub(super) fn reserved_file_count(&self) -> usize {
         self.full_segments.len().min(RESERVED_FILES_MAX)
     }
 
@@ -178,7 +178,7 @@ impl SegmentLog {
             return Ok(());
         }
         if self.spares.count() == 0 {
-            self.ensure_next_file()?;
+            self.try_ensure_next_file()?;
         }
         match self.spares.count() {
             0 => Err(io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_ADVICE)),
@@ -187,7 +187,7 @@ impl SegmentLog {
     }
 
     /// Returns whether a segment is being emptied, and there is space to finish that. Until then, it only takes space.
-    pub(super) fn is_moving(&self) -> bool {
+    pub(super) fn can_continue_moving(&self) -> bool {
         if self.mover.is_idle() {
             return false;
         }
@@ -212,23 +212,23 @@ impl SegmentLog {
     /// Returns whether batches of these lengths can be written without the reserve.
     pub(super) fn has_space_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
         let needed_bytes = record_bytes(lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
-        Ok(self.current.end + needed_bytes <= self.current.length || self.ensure_next_file()?)
+        Ok(self.current.end + needed_bytes <= self.current.length || self.try_ensure_next_file()?)
     }
 
     /// Creates spare files until there is one for the next segment beyond the reserve. Returns whether the disk had space.
-    pub(super) fn ensure_next_file(&mut self) -> io::Result<bool> {
-        self.ensure_spares(0)
+    pub(super) fn try_ensure_next_file(&mut self) -> io::Result<bool> {
+        self.try_ensure_spares(0)
     }
 
-    /// Creates spare files until there is one for the next segment, and `extra_files`, beyond the reserve.
+    /// Creates spare files until there is one for the next segment, and `extra_file_count`, beyond the reserve.
     ///
     /// Returns whether the disk had space for the files.
-    pub(super) fn ensure_spares(&mut self, extra_files: usize) -> io::Result<bool> {
-        let reserved_files = self.reserved_files() + extra_files;
-        if self.spares.count() <= reserved_files {
+    pub(super) fn try_ensure_spares(&mut self, extra_file_count: usize) -> io::Result<bool> {
+        let reserved_file_count = self.reserved_file_count() + extra_file_count;
+        if self.spares.count() <= reserved_file_count {
             self.preallocator.wait();
         }
-        while self.spares.count() <= reserved_files {
+        while self.spares.count() <= reserved_file_count {
             let length = self.segment_bytes;
             let segment = self.current.header.number;
             match self.spares.create(&*self.folder, Creation::Now, length, segment) {
@@ -248,20 +248,20 @@ impl SegmentLog {
     pub(super) fn preallocate_if_due(&mut self) {
         let segment = self.current.header.number;
         if self.preallocator.is_due(segment) && self.current.end > self.current.length / 2 {
-            let reserved_files = self.reserved_files();
-            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved_files);
+            let reserved_file_count = self.reserved_file_count();
+            self.preallocator.start(&self.spares, self.segment_bytes, segment, reserved_file_count);
         }
     }
 
     /// Returns how many bytes have to be deleted before there is space for records, or `None` if there is space.
     ///
     /// A log with only one segment has space until that is nearly full.
-    pub(super) fn missing_space(&mut self) -> io::Result<Option<u64>> {
+    pub(super) fn check_missing_space(&mut self) -> io::Result<Option<u64>> {
         let is_near_margin = self.remaining_segment_bytes() <= 2 * self.margin_bytes();
         if self.full_segments.is_empty() && !is_near_margin {
             return Ok(None);
         }
-        let has_space = match self.ensure_next_file() {
+        let has_space = match self.try_ensure_next_file() {
             // A reader on a read-only file system writes nothing.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             result => result?,
@@ -274,8 +274,8 @@ impl SegmentLog {
         self.has_reported_full = true;
         self.is_margin_rationed = is_near_margin;
         let missing_files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
-        let usage = Usage { pressure: Pressure::High, ..self.usage(ALL_ENTRIES) };
-        Ok(Some(usage.missing_bytes(&self.index) + missing_files * self.segment_bytes))
+        let usage = Usage { pressure: Pressure::High, ..self.usage(INDEX_COVERING_ALL_ENTRIES) };
+        Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_files * self.segment_bytes))
     }
 
     /// Returns the bytes of deleted data that a full disk would reclaim without another snapshot.
@@ -306,8 +306,8 @@ impl SegmentLog {
     /// If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
     pub(super) fn recheck_space(&mut self) -> bool {
         let has_space = if self.has_reported_full {
-            let extra_files = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
-            self.ensure_spares(extra_files).unwrap_or(false)
+            let extra_file_count = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            self.try_ensure_spares(extra_file_count).unwrap_or(false)
         } else {
             let reserved_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
             let free_bytes =
@@ -333,11 +333,11 @@ impl SegmentLog {
     /// Does a small part of the work that frees space. Returns whether there may be more to do.
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
         // The current segment gets its state before any earlier one is released.
-        if self.current.lacks_state() || self.is_moving() {
+        if self.current.lacks_state() || self.can_continue_moving() {
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
-        let has_more = self.release_segments()? || self.is_moving();
+        let has_more = self.release_segments()? || self.can_continue_moving();
         if !has_more {
             self.confirm_last_batch()?;
         }
@@ -350,7 +350,7 @@ impl SegmentLog {
     /// return to the batch before. With a valid record behind it, the damage is found.
     pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
         let has_space = self.current.end + CONFIRMATION_BYTES <= self.current.length;
-        if self.is_last_batch_confirmed || !has_space || self.is_moving() {
+        if self.is_last_batch_confirmed || !has_space || self.can_continue_moving() {
             return Ok(());
         }
         self.append(&WriteBatch::default())?;
@@ -388,11 +388,11 @@ impl Usage {
     /// small fraction of the live data and one segment are enough. If the reserve is being used up, one segment
     /// is enough.
     fn is_wasteful(&self, index: &Index) -> bool {
-        self.missing_bytes(index) == 0
+        self.bytes_until_wasteful(index) == 0
     }
 
     /// Returns how many more bytes have to be deleted until these segments are [wasteful](Usage::is_wasteful).
-    fn missing_bytes(&self, index: &Index) -> u64 {
+    fn bytes_until_wasteful(&self, index: &Index) -> u64 {
         let live_bytes = index.live_bytes(self.last_segment);
         let allowed_waste = match self.pressure {
             Pressure::Low => live_bytes.total + SLACK_SEGMENTS * self.segment_bytes,

@@ -36,7 +36,7 @@ use super::gap::{self, Gap};
 use super::position_cache::scan_content;
 use super::positions::BatchPositions;
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes};
-use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_entries};
+use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_raft_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::base::id::{Offset, PartitionId};
@@ -101,10 +101,10 @@ pub(super) fn recover(
         rejects_damage = true;
     }
     let ReplayedLog { mut replay, last_segment, corrected_bits } = replayed_log;
-    mark_gaps(&mut replay, &files);
+    mark_segments_replaced_by_gaps(&mut replay, &files);
 
     // Step 2: check that nothing is missing. A damaged record is the more precise explanation.
-    let damage = payload_damage_error(&place, &replay);
+    let damage = first_damage_error(&place, &replay);
     if lacks_needed_segment(&replay, &files, first_header.number) {
         return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
     }
@@ -196,10 +196,10 @@ fn replay_log(
     scope: &Scope<'_>,
     replay_from: ReplayFrom,
 ) -> Result<ReplayedLog, StorageError> {
-    let mut reader = Reader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
+    let mut reader = LogReader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
     match scope {
         // With a batch list, the replay records each batch instead of summaries.
-        Scope::Everything => reader.replay.batch_list = Some(Logs::default()),
+        Scope::Everything => reader.replay.all_batches = Some(Logs::default()),
         Scope::SinceCheckpoint(_) if replay_from == ReplayFrom::Checkpoint => {
             reader.resume_from_checkpoint(&files.segment_numbers)?
         }
@@ -212,7 +212,7 @@ fn replay_log(
 }
 
 /// Reads segments into a replay.
-struct Reader<'a> {
+struct LogReader<'a> {
     folder: &'a dyn AnyFolder,
     owner_hash: u64,
     replay: Replay,
@@ -240,7 +240,7 @@ enum Continuation {
     Unused,
 }
 
-impl Reader<'_> {
+impl LogReader<'_> {
     /// Starts the replay from the checkpoint, if there is one.
     ///
     /// A checkpoint has no Raft entries, so those after its snapshot are read from the segments that it covers.
@@ -250,7 +250,7 @@ impl Reader<'_> {
         };
         let snapshot_index = replay.state.snapshot_index();
         for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
-            let scan = self.read_entries(segment, &mut replay.entries)?;
+            let scan = self.read_raft_entries(segment, &mut replay.entries)?;
             if let EntryScan::Incomplete { .. } | EntryScan::ReplacedByGap = scan {
                 // The entries are lost. That is harmless only if a later snapshot covers them, which step 2 checks.
                 replay.required_snapshot_index = replay.required_snapshot_index.max(segment.highest_index);
@@ -268,7 +268,7 @@ impl Reader<'_> {
     }
 
     /// Applies the records of a full segment to the Raft entries.
-    fn read_entries(
+    fn read_raft_entries(
         &self,
         segment: &SegmentInfo,
         entries: &mut Vec<Entry>,
@@ -290,7 +290,7 @@ impl Reader<'_> {
                 return Ok(EntryScan::Incomplete { offset });
             };
             match decoded.record {
-                Record::Batch(change) if decoded.is_confirmed => apply_to_entries(entries, change),
+                Record::Batch(change) if decoded.is_confirmed => apply_to_raft_entries(entries, change),
                 Record::Batch(change) if change.changes_entries() => {
                     return Ok(EntryScan::Incomplete { offset });
                 }
@@ -336,7 +336,7 @@ impl Reader<'_> {
                 let is_checkpoint_due = is_last && position >= to_usize(checkpoint::INTERVAL_SEGMENTS_MIN);
                 if continuation == Continuation::Continues
                     && is_checkpoint_due
-                    && self.replay.is_worth_saving()
+                    && self.replay.is_worth_a_checkpoint()
                 {
                     checkpoint::save(self.folder, &self.replay);
                 }
@@ -372,7 +372,7 @@ impl Reader<'_> {
         is_last: bool,
     ) -> Result<Continuation, StorageError> {
         let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
-        let first_record = next.valid_record(SEGMENT_HEADER_BYTES);
+        let first_record = next.valid_record_header(SEGMENT_HEADER_BYTES);
         if next.header.number != previous_number + 1 {
             return Err(self.damage_error(previous_number, previous_end));
         }
@@ -450,7 +450,7 @@ impl Reader<'_> {
 }
 
 /// Marks the segments that gaps have replaced since the checkpoint.
-fn mark_gaps(replay: &mut Replay, files: &DirectoryListing) {
+fn mark_segments_replaced_by_gaps(replay: &mut Replay, files: &DirectoryListing) {
     for segment in &mut replay.full_segments {
         if files.has_gap(segment.number) {
             *segment = SegmentInfo::gap(segment.number, segment.highest_index);
@@ -459,7 +459,7 @@ fn mark_gaps(replay: &mut Replay, files: &DirectoryListing) {
 }
 
 /// Describes the first damage in records of partitions that a replay has passed.
-fn payload_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
+fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
     }

@@ -20,7 +20,7 @@ use super::folder::AnyFolder;
 use super::format::{Change, Record, State};
 use super::gap::Gap;
 use super::index::Index;
-use super::logs::{self, LocatedChange, LogState};
+use super::logs::{self, LocatedChange, LogBounds};
 use super::record::{RecordHeader, SEGMENT_HEADER_BYTES, record_bytes};
 use crate::base::id::{Offset, PartitionId};
 use crate::partition::log::{Logs, Stored, Summaries, What};
@@ -51,7 +51,7 @@ pub(super) struct Replay {
     pub(super) entries: Vec<Entry>,
     /// All batches, if they are to be listed.
     #[serde(skip)]
-    pub(super) batch_list: Option<Logs<()>>,
+    pub(super) all_batches: Option<Logs<()>>,
     /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
     lost: Ranges,
@@ -136,10 +136,10 @@ impl Replay {
             // Nothing is known of the record before the first segment that still exists.
             let is_next_in_log =
                 |header: &RecordHeader| !self.knows_last_record() || self.continues_with(*header);
-            let valid_header = content.valid_record(end).filter(is_next_in_log);
+            let valid_header = content.valid_record_header(end).filter(is_next_in_log);
             let decoded = match valid_header {
                 Some(header) => Some(content.decode(end, header)?),
-                None => self.durable_damaged_record(content, end, &read_successor),
+                None => self.decode_durable_damaged_record(content, end, &read_successor),
             };
             let Some(decoded) = decoded else { break };
             let header = decoded.header;
@@ -149,7 +149,7 @@ impl Replay {
             if !decoded.is_confirmed {
                 self.first_unconfirmed_record
                     .get_or_insert(RecordLocation { segment: content.header.number, offset });
-                self.apply_damaged(&decoded, &mut skipped)?;
+                self.apply_unconfirmed(&decoded, &mut skipped)?;
                 continue;
             }
             match &decoded.record {
@@ -193,7 +193,7 @@ impl Replay {
     /// Returns the record at `offset` if it continues the log and has a damaged payload.
     ///
     /// A torn write looks the same. Only a successor proves that the record was durable.
-    fn durable_damaged_record(
+    fn decode_durable_damaged_record(
         &self,
         content: &LoadedSegment,
         offset: u64,
@@ -216,7 +216,7 @@ impl Replay {
     }
 
     /// Applies what a record with a damaged payload changes in partition logs, and notes what else it contains.
-    fn apply_damaged(
+    fn apply_unconfirmed(
         &mut self,
         decoded: &DecodedRecord,
         skipped: &mut SkippedRaftState,
@@ -289,7 +289,7 @@ impl Replay {
                 if !self.knows_last_record() {
                     self.required_snapshot_index = state.last_index.value();
                     for log in &state.logs {
-                        self.extend_log(*log);
+                        self.set_log_bounds(*log);
                     }
                 }
                 // A damaged record may have truncated the log.
@@ -302,7 +302,7 @@ impl Replay {
                 if change.snapshot.is_some() || change.compact.is_some() {
                     self.payload_bytes_since_snapshot = 0;
                 }
-                apply_to_entries(&mut self.entries, change);
+                apply_to_raft_entries(&mut self.entries, change);
             }
         }
         self.drop_compacted_entries();
@@ -311,19 +311,19 @@ impl Replay {
     }
 
     /// Gives a log its extent after segments that were released.
-    fn extend_log(&mut self, log: LogState) {
-        let LogState { partition, start, end, high_watermark } = log;
-        self.index.extend_to(log);
-        if let Some(batch_list) = &mut self.batch_list {
-            batch_list.extend_to(partition, start..end, high_watermark);
+    fn set_log_bounds(&mut self, log: LogBounds) {
+        let LogBounds { partition, start, end, high_watermark } = log;
+        self.index.set_bounds(log);
+        if let Some(all_batches) = &mut self.all_batches {
+            all_batches.extend_to(partition, start..end, high_watermark);
         }
         self.summaries.change(partition, &What::Trim(start));
     }
 
     fn change_log(&mut self, change: &LocatedChange<'_>) {
         self.index.apply(change);
-        if let Some(batch_list) = &mut self.batch_list {
-            return logs::replay(batch_list, change);
+        if let Some(all_batches) = &mut self.all_batches {
+            return logs::replay(all_batches, change);
         }
         match change {
             LocatedChange::Appended(partition, entry) => self.summaries.add(*partition, entry),
@@ -343,7 +343,7 @@ impl Replay {
 
     /// Trims the summaries to the starts of their logs. A checkpoint of 0.1.3 may include trimmed records of a moved batch.
     pub(super) fn trim_summaries(&mut self) {
-        for log in self.index.states() {
+        for log in self.index.log_bounds() {
             self.summaries.change(log.partition, &What::Trim(log.start));
         }
     }
@@ -355,8 +355,8 @@ impl Replay {
     }
 
     /// Returns whether this has summaries of partition logs. Without any, a checkpoint saves no time.
-    pub(super) fn is_worth_saving(&self) -> bool {
-        self.batch_list.is_none() && self.index.partitions().next().is_some()
+    pub(super) fn is_worth_a_checkpoint(&self) -> bool {
+        self.all_batches.is_none() && self.index.partitions().next().is_some()
     }
 
     /// Returns the lost records that are still a part of their logs.
@@ -377,8 +377,8 @@ impl Replay {
 
     /// Takes the logs, with all their batches or with summaries.
     pub(super) fn take_logs(&mut self) -> Logs<()> {
-        self.batch_list.take().unwrap_or_else(|| {
-            let logs = logs::from_states(&self.index.states());
+        self.all_batches.take().unwrap_or_else(|| {
+            let logs = logs::from_bounds(&self.index.log_bounds());
             let summaries = core::mem::take(&mut self.summaries);
             let mut stored_logs: Vec<Stored> = logs.stored();
             for log in stored_logs.iter_mut() {
@@ -390,7 +390,7 @@ impl Replay {
 }
 
 /// Applies the changes of a write batch to the entries of Raft.
-pub(super) fn apply_to_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
+pub(super) fn apply_to_raft_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
     if change.snapshot.is_some() {
         entries.clear();
     }
@@ -416,7 +416,7 @@ mod tests {
         let time = WallSeconds(1);
         let moved = log::Entry { first, epoch, count: 3, stamp: None, time, length: 100, records };
         let mut replay = Replay::default();
-        replay.extend_log(LogState { partition, start, end, high_watermark: start });
+        replay.set_log_bounds(LogBounds { partition, start, end, high_watermark: start });
         replay.change_log(&LocatedChange::Moved(partition, moved));
         replay.change_log(&LocatedChange::Changed(partition, &What::Truncate(start)));
         let found = replay.take_logs().stored().remove(0);
@@ -431,7 +431,7 @@ mod tests {
         let time = WallSeconds(1);
         let trimmed = log::Entry { first, epoch, count: 2, stamp: None, time, length: 100, records: () };
         let mut replay = Replay::default();
-        replay.extend_log(LogState { partition, start, end: start, high_watermark: start });
+        replay.set_log_bounds(LogBounds { partition, start, end: start, high_watermark: start });
         replay.summaries.add(partition, &trimmed);
         replay.trim_summaries();
         let found = replay.take_logs().stored().remove(0);

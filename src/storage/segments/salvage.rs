@@ -5,7 +5,7 @@ use super::format::{Record, State};
 use super::gap::Gap;
 use super::logs::{LocatedChange, PayloadLocation};
 use super::record::hash_owner;
-use super::replay::apply_to_entries;
+use super::replay::apply_to_raft_entries;
 use super::snapshots::{SharedSnapshots, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
 use crate::base::id::{Offset, PartitionId};
@@ -147,7 +147,7 @@ impl<F: Folder> Salvage<F> {
             }
             Record::Batch(change) => {
                 self.state.apply(&change);
-                apply_to_entries(&mut self.entries, change);
+                apply_to_raft_entries(&mut self.entries, change);
             }
         }
         let compacted_count =

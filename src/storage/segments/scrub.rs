@@ -59,7 +59,7 @@ impl SegmentLog {
         }
         if self.scrub.has_holes(self.current.header.number) {
             // Any write begins a new segment now.
-            if self.ensure_next_file()? {
+            if self.try_ensure_next_file()? {
                 self.append(&WriteBatch::default())?;
             }
         }

@@ -149,7 +149,7 @@ impl SegmentLog {
 
     /// Finds out whether the disk is full, and removes the obsolete snapshots if it is.
     fn check_space_at_start(&mut self, awaiting_snapshot: u64) -> io::Result<Room> {
-        let missing_bytes = self.missing_space()?;
+        let missing_bytes = self.check_missing_space()?;
         if missing_bytes.is_some() {
             self.snapshots.remove_obsolete()?;
         }

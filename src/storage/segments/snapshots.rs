@@ -147,7 +147,7 @@ impl SnapshotFiles {
         }
         let mut stored_header = [0; SNAPSHOT_HEADER_BYTES];
         file.read(0, &mut stored_header)?;
-        let is_intact = stored_header == header_of(length, check.hasher.digest());
+        let is_intact = stored_header == encode_header(length, check.hasher.digest());
         Ok(if is_intact { CheckOutcome::Intact } else { CheckOutcome::Damaged })
     }
 
@@ -172,7 +172,7 @@ impl SnapshotFiles {
     }
 
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let result = self.write_or_free_spares(snapshot);
+        let result = self.write_freeing_spares(snapshot);
         if result.is_err() {
             // Whatever the cause, a node that has been full waits for a report of space before it tries again.
             lock(&self.snapshot_state).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
@@ -180,7 +180,7 @@ impl SnapshotFiles {
         result
     }
 
-    fn write_or_free_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let full_error = match self.write(snapshot) {
                 Ok(()) => return Ok(()),
@@ -251,10 +251,10 @@ fn name(position: Position) -> String {
 }
 
 fn header(state: &[u8]) -> [u8; SNAPSHOT_HEADER_BYTES] {
-    header_of(to_u64(state.len()), xxh3_64(state))
+    encode_header(to_u64(state.len()), xxh3_64(state))
 }
 
-fn header_of(length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
+fn encode_header(length: u64, checksum: u64) -> [u8; SNAPSHOT_HEADER_BYTES] {
     let mut header = [0; SNAPSHOT_HEADER_BYTES];
     header[..8].copy_from_slice(&length.to_le_bytes());
     header[8..].copy_from_slice(&checksum.to_le_bytes());

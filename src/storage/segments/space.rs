@@ -16,20 +16,20 @@ impl SegmentLog {
     pub(super) fn measure(&mut self, partitions: &[PartitionId]) -> io::Result<Space> {
         self.is_measured = true;
         // The file of the next segment is created when half of this one is used.
-        let has_only_reserve = self.available_files() <= to_u64(self.reserved_files());
+        let has_only_reserve = self.available_file_count() <= to_u64(self.reserved_file_count());
         let is_half_used = self.current.end > self.current.length / 2;
         let lacks_next_file = has_only_reserve && is_half_used;
         let mut missing_space = None;
         if self.is_out_of_space || lacks_next_file {
             let has_next_file = self.reclaim()?;
             if !has_next_file {
-                missing_space = self.missing_space()?;
+                missing_space = self.check_missing_space()?;
             }
         }
         let shortage = missing_space
             .map(|missing_bytes| Shortage { missing_bytes, space_for_entries: self.space_for_entries() });
         // The rest of the next segment is for the records that the node has accepted when it learns of a full disk.
-        let writable_bytes = match self.bytes_beyond_reserve(self.reserved_files()) {
+        let writable_bytes = match self.bytes_beyond_reserve(self.reserved_file_count()) {
             Some(bytes) => bytes.saturating_add(self.segment_bytes / 2),
             None => self.remaining_segment_bytes().saturating_sub(2 * self.margin_bytes()).max(1),
         };
@@ -54,14 +54,14 @@ impl SegmentLog {
         Some(Capacity { free_bytes, used_bytes: self.index.total_live_bytes() })
     }
 
-    /// Returns the bytes that can be written while `reserved_files` files and one for the next segment are left, if there are that many.
-    fn bytes_beyond_reserve(&self, reserved_files: usize) -> Option<u64> {
-        let file_count = self.available_files().checked_sub(to_u64(reserved_files) + 1)?;
+    /// Returns the bytes that can be written while `reserved_file_count` files and one for the next segment are left, if there are that many.
+    fn bytes_beyond_reserve(&self, reserved_file_count: usize) -> Option<u64> {
+        let file_count = self.available_file_count().checked_sub(to_u64(reserved_file_count) + 1)?;
         Some(file_count.saturating_mul(self.segment_bytes).saturating_add(self.remaining_segment_bytes()))
     }
 
     /// Returns the number of spare files, and of those for which the disk is known to have space.
-    fn available_files(&self) -> u64 {
+    fn available_file_count(&self) -> u64 {
         to_u64(self.spares.count()) + self.folder.free_bytes().unwrap_or(0) / self.segment_bytes
     }
 }

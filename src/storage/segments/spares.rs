@@ -99,7 +99,7 @@ impl Spares {
     }
 
     /// Records how many segments were begun between the last two snapshots.
-    pub(super) fn record_demand(&self, segments: u64) {
+    pub(super) fn record_segments_per_snapshot(&self, segments: u64) {
         self.lock().segments_per_snapshot = to_usize(segments);
     }
 
@@ -184,11 +184,11 @@ impl Preallocator {
         self.segment < segment
     }
 
-    /// Starts to create files of `length` bytes until there are more than `reserved_files`.
-    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved_files: usize) {
+    /// Starts to create files of `length` bytes until there are more than `reserved_file_count`.
+    pub(super) fn start(&mut self, spares: &Spares, length: u64, segment: u64, reserved_file_count: usize) {
         self.wait();
         self.segment = segment;
-        if spares.count() > reserved_files {
+        if spares.count() > reserved_file_count {
             return;
         }
         let (done_sender, done_receiver) = mpsc::channel::<()>();
@@ -196,7 +196,7 @@ impl Preallocator {
         let spares = spares.clone();
         self.job = Some(done_receiver);
         self.folder.run(Box::new(move || {
-            while spares.count() <= reserved_files {
+            while spares.count() <= reserved_file_count {
                 if let Err(error) = spares.create(&*folder, Creation::InAdvance, length, segment) {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");

@@ -58,7 +58,7 @@ impl SegmentLog {
         }
         let full_segments = self.full_segments.iter().copied().filter(|segment| !segment.is_gap());
         for segment in full_segments.chain([self.current.info()]) {
-            let scanned_segment = self.load(&segment)?;
+            let scanned_segment = self.load_and_scan(&segment)?;
             let mut first_lost = None;
             for (partition, extent) in extents_by_segment.remove(&segment.number).unwrap_or_default() {
                 scanned_segment.read(partition, &extent, &mut |partition, batch| {
@@ -100,7 +100,7 @@ impl SegmentLog {
             segment_number = *number;
             let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
             let segment = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
-            let scanned_segment = self.load(&segment)?;
+            let scanned_segment = self.load_and_scan(&segment)?;
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
                 for (partition, extent) in extents {
                     let wants_more = scanned_segment.read(partition, &extent, visit);
@@ -119,7 +119,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    fn load(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
+    fn load_and_scan(&self, segment: &SegmentInfo) -> Result<ScannedSegment, StorageError> {
         let name = segment_name(segment.number);
         let place = self.folder.place();
         let mut content = match LoadedSegment::load_with_bad_blocks_zeroed(

@@ -88,7 +88,7 @@ fn no_change() -> Change<'static> {
 }
 
 fn rotate(store: &mut SegmentLog) {
-    store.state.logs = store.index.states();
+    store.state.logs = store.index.log_bounds();
     store.encode(&Record::State(Cow::Owned(store.state.clone())));
     store.rotate(0).unwrap();
 }
@@ -196,7 +196,7 @@ fn bit_is_corrected_only_if_the_payload_checksum_confirms_it() {
         let offset = store.current.end;
         put_damaged(&mut store, no_change(), batch, 1);
         let mut found = content(&store);
-        assert_eq!(found.valid_record(offset).is_some(), is_confirmed);
+        assert_eq!(found.valid_record_header(offset).is_some(), is_confirmed);
         assert_eq!(found.bytes != content(&store).bytes, is_confirmed);
     }
 }

@@ -80,7 +80,7 @@ pub(crate) struct LogCopy {
     /// The leader epoch in which the copy is known to match the log.
     verified_epoch: Option<LeaderEpoch>,
     /// Leader epoch of the last batch.
-    last_epoch: Option<LeaderEpoch>,
+    last_batch_epoch: Option<LeaderEpoch>,
     /// Time of the last batch.
     pub(super) last_batch_time: WallSeconds,
     pub(super) step_count: u64,
@@ -96,7 +96,7 @@ impl LogCopy {
             partition,
             remaining: None,
             verified_epoch: None,
-            last_epoch: None,
+            last_batch_epoch: None,
             last_batch_time: WallSeconds::default(),
             step_count: 0,
             damaged_ranges: Vec::new(),
@@ -125,7 +125,7 @@ impl LogCopy {
             Some(remaining) if self.verified_epoch == Some(client.replicas.epoch) => remaining.clone(),
             _ => return self.align_with_leader(client).await,
         };
-        if remaining.end == UNKNOWN_END && client.offsets().await?.is_some() {
+        if remaining.end == UNKNOWN_END && client.leader_offsets().await?.is_some() {
             return self.align_with_leader(client).await;
         }
         let mut batches = match client.read(remaining.start, client.replicas.read_bytes).await? {
@@ -139,14 +139,14 @@ impl LogCopy {
         batches.retain(|batch| batch.first < remaining.end);
         let first_offset = batches.first().ok_or(CopyError::OtherRecords)?.first;
         let last_batch = batches.last().ok_or(CopyError::OtherRecords)?;
-        if first_offset < remaining.start && self.last_epoch.is_some() {
-            self.last_epoch = None;
+        if first_offset < remaining.start && self.last_batch_epoch.is_some() {
+            self.last_batch_epoch = None;
             self.verified_epoch = None;
             return Err(CopyError::Repaired);
         }
         let end = last_batch.end();
         self.remaining = Some(end..remaining.end);
-        self.last_epoch = Some(last_batch.epoch);
+        self.last_batch_epoch = Some(last_batch.epoch);
         self.last_batch_time = self.last_batch_time.max(last_batch.time);
         // The first batch of a log may be partly trimmed.
         let is_trimmed = first_offset < remaining.start;
@@ -164,7 +164,7 @@ impl LogCopy {
 
     /// Finds the end of the copy, and starts it over unless the leader's log continues it.
     async fn align_with_leader(&mut self, client: &ReplicaClient<'_>) -> Result<Vec<What>, CopyError> {
-        let leader_offsets = match client.offsets().await? {
+        let leader_offsets = match client.leader_offsets().await? {
             Some(leader_offsets) => leader_offsets,
             None => client.start().await?..UNKNOWN_END,
         };
@@ -178,7 +178,7 @@ impl LogCopy {
         if resume_offset.is_some() {
             return Ok(Vec::new());
         }
-        self.last_epoch = None;
+        self.last_batch_epoch = None;
         self.damaged_ranges = Vec::new();
         Ok(vec![What::Restart(leader_offsets.start)])
     }
@@ -190,7 +190,7 @@ impl LogCopy {
         leader_offsets: &Range<Offset>,
     ) -> Result<Option<Offset>, CopyError> {
         let Some(next_offset) = self.next_offset() else { return Ok(None) };
-        let Some(last_epoch) = self.last_epoch else { return Ok(None) };
+        let Some(last_batch_epoch) = self.last_batch_epoch else { return Ok(None) };
         if next_offset <= leader_offsets.start || leader_offsets.end < next_offset {
             return Ok(None);
         }
@@ -199,8 +199,9 @@ impl LogCopy {
         else {
             return Ok(None);
         };
-        let has_last_batch =
-            batches.first().is_some_and(|batch| batch.end() == next_offset && batch.epoch == last_epoch);
+        let has_last_batch = batches
+            .first()
+            .is_some_and(|batch| batch.end() == next_offset && batch.epoch == last_batch_epoch);
         Ok(has_last_batch.then_some(next_offset))
     }
 
@@ -217,15 +218,15 @@ impl LogCopy {
         {
             return Err(CopyError::Damaged);
         }
-        let mut end = remaining.start.next();
+        let mut damage_end = remaining.start.next();
         let probe_limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
         // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
         let mut epoch = if probe_limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
-        while end < probe_limit {
-            match client.read(end, SINGLE_BATCH_BYTES).await? {
-                ReadOutcome::Damaged => end = end.next(),
+        while damage_end < probe_limit {
+            match client.read(damage_end, SINGLE_BATCH_BYTES).await? {
+                ReadOutcome::Damaged => damage_end = damage_end.next(),
                 ReadOutcome::Batches(batches) => {
-                    let intact_batch = batches.first().filter(|batch| batch.first == end);
+                    let intact_batch = batches.first().filter(|batch| batch.first == damage_end);
                     epoch = intact_batch.ok_or(CopyError::DamageRepairedDuringProbe)?.epoch;
                     break;
                 }
@@ -234,9 +235,9 @@ impl LogCopy {
         }
         let adjacent_range = self.damaged_ranges.pop_if(|range| range.end == remaining.start);
         let damage_start = adjacent_range.map_or(remaining.start, |range| range.start);
-        self.damaged_ranges.push(damage_start..end);
-        let count = saturating_u32(end.value() - remaining.start.value());
-        let epoch = self.last_epoch.unwrap_or(epoch);
+        self.damaged_ranges.push(damage_start..damage_end);
+        let count = saturating_u32(damage_end.value() - remaining.start.value());
+        let epoch = self.last_batch_epoch.unwrap_or(epoch);
         let time = WallSeconds::UNKNOWN;
         Ok(Batch { first: remaining.start, epoch, count, stamp: None, time, records: Bytes::new() })
     }
@@ -244,10 +245,10 @@ impl LogCopy {
 
 impl ReplicaClient<'_> {
     /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
-    async fn offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
+    async fn leader_offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
         match self.request(&self.replicas.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
-            Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
+            Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected_answer_error()),
             Err(PartitionRequestError::NotAvailable) => Ok(None),
             Err(error) => Err(CopyError::Refused(self.replicas.leader.clone(), error)),
         }
@@ -258,7 +259,7 @@ impl ReplicaClient<'_> {
         let answer =
             self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
         start_in(&answer).ok_or_else(|| match answer {
-            Ok(_) => self.unexpected(),
+            Ok(_) => self.unexpected_answer_error(),
             Err(error) => CopyError::Refused(self.replicas.leader.clone(), error),
         })
     }
@@ -299,7 +300,7 @@ impl ReplicaClient<'_> {
                 batches.truncate(intact_count);
                 Ok(if batches.is_empty() { ReadOutcome::Damaged } else { ReadOutcome::Batches(batches) })
             }
-            Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),
+            Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected_answer_error()),
             Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(ReadOutcome::Damaged),
             Err(PartitionRequestError::OutOfRange { .. }) => Ok(ReadOutcome::OutOfRange),
             Err(error) => Err(CopyError::Refused(address.clone(), error)),
@@ -320,11 +321,11 @@ impl ReplicaClient<'_> {
         match self.cluster.request(address, request).await? {
             Reply::Told(answer) => Ok(answer),
             Reply::Rejected(rejection) => Err(CopyError::Rejected(address.clone(), rejection)),
-            _ => Err(self.unexpected()),
+            _ => Err(self.unexpected_answer_error()),
         }
     }
 
-    fn unexpected(&self) -> CopyError {
+    fn unexpected_answer_error(&self) -> CopyError {
         CopyError::Unexpected(self.replicas.leader.clone())
     }
 }

@@ -137,7 +137,7 @@ impl RecordCopier<'_> {
                     }
                     output.flush().await?;
                 }
-                (copy, Err(error)) => self.stall(copy, &error)?,
+                (copy, Err(error)) => self.retry_or_give_up(copy, &error)?,
             }
         }
     }
@@ -158,7 +158,7 @@ impl RecordCopier<'_> {
         };
         let address_of = |node: &_| Some(self.metadata.node(*node)?.address.clone());
         let Some(leader) = partition.leader.as_ref().and_then(address_of) else {
-            return self.stall(copy, &CopyError::NoLeader);
+            return self.retry_or_give_up(copy, &CopyError::NoLeader);
         };
         let followers = partition
             .in_sync
@@ -177,14 +177,14 @@ impl RecordCopier<'_> {
         copy.failing_since = None;
         let has_fatal_damage = self.on_gap == OnGap::Fail && !copy.damaged_ranges.is_empty();
         if copy.is_complete() || has_fatal_damage {
-            return self.record_damage(copy);
+            return self.record_damaged_ranges(copy);
         }
         self.enqueue(copy);
         Ok(())
     }
 
     /// Retries a copy with newer metadata, or gives it up after the client's timeout.
-    fn stall(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
+    fn retry_or_give_up(&mut self, mut copy: LogCopy, error: &CopyError) -> Result<(), BackupError> {
         let now = self.client.now();
         let failing_since = *copy.failing_since.get_or_insert(now);
         if now.saturating_since(failing_since) < self.client.request_timeout() {
@@ -192,11 +192,11 @@ impl RecordCopier<'_> {
             return Ok(());
         }
         let gap = Gap::to_end(&self.metadata, copy.partition, copy.next_offset(), error.to_string());
-        self.record_damage(copy)?;
+        self.record_damaged_ranges(copy)?;
         self.on_gap.record(&mut self.gaps, gap)
     }
 
-    fn record_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
+    fn record_damaged_ranges(&mut self, copy: LogCopy) -> Result<(), BackupError> {
         for offsets in copy.damaged_ranges {
             self.on_gap.record(&mut self.gaps, Gap::damaged(&self.metadata, copy.partition, offsets))?;
         }
