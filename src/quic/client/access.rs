@@ -40,6 +40,7 @@ impl Client {
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.call(Request::policy).await?;
         let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
+        // A node of an earlier release answers with something else than a policy.
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
     }
 
@@ -69,7 +70,7 @@ impl Client {
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
             requests.spawn(async move { client.request(&address, request.into()).await });
         }
-        // The result unless a member has seen the subject.
+        // Returned if no member has seen the subject. It becomes an error if a member is too old to tell.
         let mut fallback_result = Ok(false);
         while let Some(joined) = requests.join_next().await {
             match joined {
@@ -175,7 +176,7 @@ impl Client {
         self.change_access(change.level(), Request::change_policy(change)).await
     }
 
-    /// Sends a request that appends an entry of this feature level.
+    /// Sends a request that changes access. `required_level` is the feature level that it needs, for the error of an older node.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     pub(super) async fn change_access(
         &self,

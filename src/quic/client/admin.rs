@@ -19,10 +19,10 @@ use crate::raft::{ChangeError, Step};
 
 /// Interval between two checks whether a change has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between two attempts to remove a node with the only copy of a partition. The audit log has each of them.
+/// Interval between two attempts to remove a node with the only copy of a partition. It is long, because each attempt is audited.
 const ONLY_COPY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The supported feature level in a refusal that is caused by a member that has not registered yet.
+/// The feature level that a refusal reports for a member that has not registered yet.
 const LEVEL_UNREPORTED: u16 = 0;
 
 /// # Administration
@@ -142,6 +142,7 @@ impl Client {
             if is_applied(&members_before) {
                 return Ok(members_before);
             }
+            // `None` if the leader has accepted the request, although the change may not be complete yet.
             let rejection = match client.call(&make_request).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected(&other)),
@@ -151,7 +152,7 @@ impl Client {
             // `OnlyCopy` can be transient, because the leader mistakes a node that has just stopped for a running one.
             let is_transient = matches!(
                 rejection,
-                None | Some(
+                Some(
                     Rejection::Change(ChangeError::UnderWay)
                         | Rejection::NotCaughtUp(_)
                         | Rejection::OnlyCopy(_)
@@ -200,7 +201,8 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node does not support the level or has not reported its support in
     /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
     pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
-        self.raise_level_from(FEATURE_LEVEL_FIRST, level).await
+        let guessed_level = FEATURE_LEVEL_FIRST;
+        self.raise_level_from(guessed_level, level).await
     }
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
@@ -210,7 +212,9 @@ impl Client {
         self.raise_feature_level().await
     }
 
-    /// Checks that a feature level is in effect. While a node has not registered, the cluster refuses even such a level.
+    /// Returns whether a feature level is in effect already.
+    ///
+    /// While a node has not registered, the cluster refuses a request to raise the level even if there is nothing to raise.
     async fn has_feature_level(&self, level: u16) -> bool {
         self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
     }
@@ -256,6 +260,7 @@ impl Client {
             };
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= target_level => return Ok(()),
+                // The guess was wrong, so retry from the actual level.
                 MetadataRefusal::FeatureLevel { current } if current != current_level => {
                     current_level = current
                 }

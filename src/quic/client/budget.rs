@@ -2,7 +2,8 @@
 //!
 //! Each consumer or group member has a *share*, for all of its partitions. A share can grow only while it is smaller than the
 //! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves space for
-//! the others. One read of each share at a time may *overdraw* it, so nothing can stop a share, or the read that has waited longest.
+//! the others. One read of each share at a time may exceed that limit, which is its *overdraft*. So every share makes progress,
+//! and so does the read that has waited longest.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -43,15 +44,15 @@ pub struct MemoryShare(Arc<Share>);
 
 struct Share {
     budget: Budget,
-    /// Size of a read, in bytes.
+    /// Maximum size of a read in bytes: an equal part of the budget for each partition.
     read_bytes_max: u32,
     /// Bytes of all reservations.
     reserved_bytes: AtomicUsize,
     /// Whether a reservation holds the overdraft.
     is_overdrawn: AtomicBool,
-    /// Memory of the largest recent read.
+    /// A decaying maximum of the memory that recent reads have taken.
     recent_read_bytes: AtomicUsize,
-    /// The queue of the reads that wait for space.
+    /// A fair lock, which serves as the FIFO queue of the reads that wait for space.
     waiters: tokio::sync::Mutex<()>,
     /// Wakes the first waiter when a reservation shrinks.
     space_freed: Notify,
@@ -86,7 +87,7 @@ impl MemoryShare {
         self.0.read_bytes_max
     }
 
-    /// Returns the memory that the read of an unknown partition is expected to take.
+    /// Returns the memory that a read is expected to take, for a partition without a read of its own to go by.
     pub(super) fn expected_read_bytes(&self) -> usize {
         self.0.recent_read_bytes.load(Relaxed).max(to_usize(READ_BYTES_MIN))
     }
@@ -135,7 +136,9 @@ impl Reservation {
         self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, overdraft)
     }
 
-    /// Resizes the reservation, unless the share would grow beyond `factor` times the rest of the budget.
+    /// Resizes the reservation, and returns whether it has.
+    ///
+    /// The share may grow to `factor` times the free bytes of the budget. Beyond that, the reservation needs the overdraft.
     fn try_resize_within(&mut self, new_bytes: usize, factor: usize, overdraft: Overdraft) -> bool {
         let share = &self.share;
         let mut budget_used_bytes = lock(&share.budget.used_bytes);
@@ -173,7 +176,7 @@ impl Reservation {
     }
 }
 
-/// Returns the rest of the budget.
+/// Returns the rest of the budget, whose size the simulator can override.
 fn free_bytes(used_bytes: usize) -> usize {
     Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(used_bytes)
 }

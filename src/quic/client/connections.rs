@@ -28,13 +28,14 @@ use crate::quic::{CertificateReloader, Credentials};
 
 /// Reason for the failure of an attempt of a closed client.
 pub(super) const CLOSED_REASON: &str = "the client was closed";
-/// Time for which a refusal still counts after the next dial has become due.
+/// Time for which a node's refusal of the certificate still counts, after the next dial of that node has become due.
 const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
     /// `None` once closed, so that a client that outlives its node has no socket and no task.
     endpoint: Mutex<Option<Endpoint>>,
+    /// The endpoint's socket, which `close` passes on.
     socket: Weak<dyn AsyncUdpSocket>,
     /// The credentials with which the client was opened.
     initial_credentials: Credentials,
@@ -42,9 +43,10 @@ pub(super) struct Connections {
     /// Increases whenever the client's certificate is replaced.
     certificate_generation: Signal<u64>,
     pub(super) cluster: ClusterName,
+    /// What a dial knows about the cluster: its lineage, and the listening address of the node on this host.
     pub(super) expectations: Mutex<Expectations>,
     node_connections: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
-    /// The last failed dial of each address that was not reached since. Unlike its slot, it can be read during the next dial.
+    /// The last failed dial of each address that was not reached since. Unlike `node_connections`, it is readable during a dial.
     failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
 
@@ -89,7 +91,8 @@ impl Connections {
     /// Closes all connections. Only the first call returns the endpoint.
     pub(super) fn close(&self) -> Option<ClosedEndpoint> {
         let endpoint = lock(&self.endpoint).take()?;
-        endpoint.close(VarInt::from_u32(0), CLOSED_REASON.as_bytes());
+        let error_code = VarInt::from_u32(0);
+        endpoint.close(error_code, CLOSED_REASON.as_bytes());
         lock(&self.node_connections).clear();
         Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
@@ -108,7 +111,9 @@ impl Connections {
         outcome
     }
 
-    /// Checks that a certificate which a node has refused is still the client's. Otherwise the request can be retried.
+    /// Reloads the certificate after a node has refused this generation of it.
+    ///
+    /// If the certificate has been replaced, this fails with [`Failure::NotSent`], so that the request is retried with the new one.
     async fn check_certificate_is_current(&self, generation: u64) -> Result<(), Failure> {
         if self.certificate_generation.get() == generation {
             self.reloader.refresh().await;
@@ -121,7 +126,7 @@ impl Connections {
 
     /// Returns a stream for a request to this address, unless there is no connection by `connect_deadline`.
     ///
-    /// At a node that has refused the client, it waits until `deadline`.
+    /// If the node has refused the client's certificate, this waits for the next dial until `deadline` instead.
     pub(super) async fn stream_to(
         &self,
         address: &PeerName,
@@ -223,6 +228,7 @@ impl Connections {
     pub(super) fn drop_stale_connections(&self, members: &Members) {
         let mut node_connections = lock(&self.node_connections);
         node_connections.retain(|address, slot| {
+            // An address that is being dialled, or at which no node has answered yet, is kept.
             let Ok(node_connection) = slot.try_lock() else { return true };
             let Some(connected_node) = node_connection.node else { return true };
             drop(node_connection);

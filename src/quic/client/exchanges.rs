@@ -1,6 +1,7 @@
 //! Sends the requests of all producers and consumers of a manager, with one [`Channel`] for each node and direction.
 //!
-//! Below the feature level of exchanges, each request is sent alone.
+//! An *exchange* is one request to a node that batches the requests for several partitions. A [`Link`] drives the sans-IO channel
+//! that forms them. Below the feature level of exchanges, each request is sent alone.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -17,6 +18,7 @@ use super::{BoxedFuture, Client};
 use crate::base::id::PeerName;
 use crate::base::primitives::{lock, unpoisoned};
 use crate::base::sorted_map::SortedMap;
+use crate::base::time;
 use crate::client::{Channel, Failure, Outcome, Payload};
 use crate::node::protocol::request::Direction;
 use crate::node::{Reply, Request};
@@ -28,7 +30,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The channels of one manager.
 pub(super) struct Exchanges {
     client: Client,
-    /// The runtime of the manager. That of a caller may end before it.
+    /// The manager's runtime, on which the tasks run. A caller's runtime may end before the manager does.
     runtime: Handle,
     links: Mutex<SortedMap<(Direction, PeerName), RunningLink>>,
 }
@@ -74,7 +76,7 @@ impl Exchanges {
         Exchanges { client, runtime: Handle::current(), links: Mutex::default() }
     }
 
-    /// Returns the channel to a node, and starts its task if there is none.
+    /// Returns the link to a node, and starts its task if there is none.
     pub(super) fn link(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
         let mut links = lock(&self.links);
         let start_link = || {
@@ -93,7 +95,7 @@ impl Exchanges {
         last_reply_at.max(self.client.last_progress_at(address, StreamKind::Exchanges(Direction::Read)))
     }
 
-    /// Sends a request to a node once, in an exchange or alone.
+    /// Sends a request to a node once: alone if it `is_standalone`, and otherwise in an exchange.
     pub(super) fn send(
         &self,
         address: &PeerName,
@@ -152,7 +154,7 @@ impl LinkState {
 }
 
 impl Link {
-    /// Returns the size of the window.
+    /// Returns the size of the channel's flow-control window.
     pub(super) fn window_bytes(&self) -> usize {
         lock(&self.state).channel.limit()
     }
@@ -172,7 +174,7 @@ impl Link {
             tokio::select! {
                 biased;
                 Some(Ok((exchange_number, outcome))) = exchanges_in_flight.join_next() => self.on_exchange_outcome(&client, exchange_number, outcome),
-                Some(dial_result) = async { Some(pending_dial.as_mut()?.await) } => {
+                dial_result = wait_or_forever(pending_dial.as_mut()) => {
                     pending_dial = None;
                     match dial_result {
                         Ok(()) => has_just_connected = true,
@@ -180,11 +182,11 @@ impl Link {
                     }
                 }
                 () = self.task_wakeup.notified() => {}
-                () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
+                () = sleep_until_or_forever(&client, wake_at) => {}
             }
             // Callers that were woken together share an exchange.
             yield_now().await;
-            // Requests wait for a connection in the queue, from which they can still be withdrawn.
+            // Until there is a connection, requests stay in the channel's queue, from which they can still be withdrawn.
             let may_dial = pending_dial.is_none() && !has_just_connected;
             if may_dial && lock(&self.state).channel.has_queued() {
                 pending_dial = client.dial(&address, StreamKind::Exchanges(direction));
@@ -197,13 +199,14 @@ impl Link {
                 let task_client = client.clone();
                 let address = address.clone();
                 let mut exchange = Box::pin(async move {
-                    (
-                        exchange_number,
-                        task_client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await,
-                    )
+                    let outcome =
+                        task_client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
+                    (exchange_number, outcome)
                 });
-                // The first poll queues the request at its stream. Tasks might do that in another order.
-                match core::future::poll_fn(|context| Poll::Ready(exchange.as_mut().poll(context))).await {
+                // Polling once here queues the requests on their stream in order. Spawned tasks might start in another order.
+                let first_poll =
+                    core::future::poll_fn(|context| Poll::Ready(exchange.as_mut().poll(context))).await;
+                match first_poll {
                     Poll::Ready((exchange_number, outcome)) => {
                         self.on_exchange_outcome(&client, exchange_number, outcome)
                     }
@@ -229,6 +232,19 @@ impl Link {
             }
         }
     }
+}
+
+/// Awaits a future. Never completes without one.
+async fn wait_or_forever<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => core::future::pending().await,
+    }
+}
+
+/// Sleeps until a time of the client's clock. Never completes without one.
+async fn sleep_until_or_forever(client: &Client, deadline: Option<time::Instant>) {
+    wait_or_forever(deadline.map(|deadline| sleep_until(client.wake_at(deadline)))).await;
 }
 
 impl PendingOutcome {

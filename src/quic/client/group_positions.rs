@@ -39,14 +39,17 @@ impl GroupPositions {
     ///
     /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
-        let prefix = client.namespace.name("");
+        let prefix = name_prefix(client);
+        // First try all groups of the client's namespace. If that is denied, list those of each of its grants.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
         let denial = match GroupPositions::list_within(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
             result => return result,
         };
         let grants = match client.own_grants().await {
-            Ok(grants) => grants.unwrap_or_else(|| vec![namespace_grant]),
+            Ok(Some(grants)) => grants,
+            // The client is unrestricted by now.
+            Ok(None) => vec![namespace_grant],
             Err(ClientError::NotUpgraded(_)) => return Err(denial),
             Err(error) => return Err(error),
         };
@@ -59,9 +62,9 @@ impl GroupPositions {
         Ok(groups.into_iter().collect())
     }
 
-    /// Lists the groups that a grant matches.
+    /// Returns the name and the topic of each group that a grant matches.
     async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
-        let prefix = client.namespace.name("");
+        let prefix = name_prefix(client);
         let mut groups = Vec::new();
         let mut range = Range::prefix(system::groups_prefix("position", grant));
         loop {
@@ -160,7 +163,7 @@ impl GroupPositions {
         Ok(!entries.is_empty())
     }
 
-    /// Stores the end of each partition, unless the group exists.
+    /// Stores the end of each partition as the group's position, unless the group already has positions.
     pub(super) async fn initialize_at_end(&self) -> Result<(), ConsumeFailure> {
         let position_count =
             self.unprefixed_client().count(self.keys.positions()).await.map_err(PartitionError::from)?;
@@ -186,4 +189,9 @@ impl GroupPositions {
     pub(super) fn unprefixed_client(&self) -> Client {
         self.manager.client().without_prefix()
     }
+}
+
+/// Returns the prefix that a client adds to the names of groups.
+fn name_prefix(client: &Client) -> String {
+    client.namespace.name("")
 }

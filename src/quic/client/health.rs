@@ -125,7 +125,7 @@ pub enum StopObstacle {
     },
 }
 
-/// What a member knows besides its own health.
+/// What a member reports about the cluster, besides its own health.
 #[derive(Default)]
 struct MemberView {
     pending_joins: Vec<PendingJoin>,
@@ -133,8 +133,17 @@ struct MemberView {
     connected_nodes: BTreeSet<NodeId>,
     /// The voters, if it has applied every entry that it knows to be committed.
     voters: Option<Vec<NodeId>>,
-    /// Time at which its health has arrived.
+    /// Time at which its health has arrived; `None` if it has reported none.
     health_received_at: Option<Instant>,
+}
+
+/// The result of [`examine_partitions`].
+#[derive(Default)]
+struct PartitionFindings {
+    /// Number of under-replicated partitions.
+    under_replicated: usize,
+    /// The partitions that span too few racks.
+    crowded: Vec<CrowdedPartition>,
 }
 
 /// The members that are ready, each with the nodes to which it has a connection.
@@ -202,7 +211,7 @@ impl Client {
         let mut reports = requests.join_all().await;
         reports.sort_by_key(|(member, _)| member.node);
         let has_leader = is_from_leader(&member_list);
-        // This read comes last, so that no answer is newer than the ISRs.
+        // The metadata is read last, so that its ISRs are at least as recent as the members' answers.
         let metadata = if has_leader { self.metadata_unless_down().await? } else { None };
         let leader = if metadata.is_some() { member_list.leader } else { None };
         let mut members = Vec::new();
@@ -225,7 +234,8 @@ impl Client {
             member.stop_obstacle =
                 stop_obstacle(member.node, &ready_members, &member_list, metadata.as_ref());
         }
-        // A leader lists a committed change only once it has applied it. The read of the metadata has waited for that.
+        // A leader lists a committed membership change only once it has applied it, so `member_list` may be stale. Reading the
+        // metadata has waited until the change is applied, so a second list would show it.
         let may_stop_some_member = members.iter().any(|member| member.stop_obstacle.is_none());
         if may_stop_some_member && !is_list_current && !confirms_voters(&self.members().await?, &member_list)
         {
@@ -241,12 +251,14 @@ impl Client {
         fill_in_lags(&mut members, &member_list);
         let may_stop_each_member = members.iter().all(|member| member.stop_obstacle.is_none());
         let tolerated_failures = match &metadata {
+            // If any one member may be stopped, the cluster tolerates at least one failure.
             Some(metadata) if may_stop_each_member => {
                 spare_node_count(&ready_members, &member_list, metadata).max(1)
             }
             Some(_) | None => 0,
         };
-        let (under_replicated, crowded) = metadata.as_ref().map(examine_partitions).unwrap_or_default();
+        let PartitionFindings { under_replicated, crowded } =
+            metadata.as_ref().map(examine_partitions).unwrap_or_default();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
         Ok(ClusterHealth {
             leader,
@@ -330,7 +342,7 @@ impl Client {
     }
 }
 
-/// Returns whether the leader has sent this list. That of a follower lacks the progress, and may be far behind.
+/// Returns whether the leader has sent this list. A follower's list has no match indexes, and may be stale.
 fn is_from_leader(member_list: &Members) -> bool {
     member_list.members.iter().any(|member| member.matched.is_some())
 }
@@ -368,7 +380,7 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
 
 /// Returns how many nodes the quorum and each partition can spare.
 ///
-/// Of the voters and of each ISR, only the nodes that the worst connected ready node reaches count.
+/// The voters and each ISR are counted pessimistically: as the fewest of them that any of their ready nodes reaches.
 fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {
     let spare_count = |nodes: &[NodeId], needed: usize| {
         reachable_counts(nodes, ready_members).min().unwrap_or(0).saturating_sub(needed)
@@ -384,8 +396,7 @@ fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadat
     spare_min
 }
 
-/// Returns the number of under-replicated partitions, and those that span too few racks.
-fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
+fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
     let rack_layout = Racks::of(metadata);
     let mut under_replicated = 0;
     let mut crowded = Vec::new();
@@ -400,7 +411,7 @@ fn examine_partitions(metadata: &Metadata) -> (usize, Vec<CrowdedPartition>) {
             }
         }
     }
-    (under_replicated, crowded)
+    PartitionFindings { under_replicated, crowded }
 }
 
 /// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
@@ -432,10 +443,11 @@ fn stop_obstacle(
         nodes.iter().copied().filter(|other_node| *other_node != node).collect()
     };
     let voters = voters_of(member_list);
-    // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
+    // Raft elects a voter that reaches a quorum, so the best connected voter counts.
     let reachable_voters = reachable_counts(&without_node(&voters), ready_members).max().unwrap_or(0);
     let needed = quorum_size(&voters);
-    // This holds for a learner, too. The metadata proves no quorum, because the leader may have read it under its lease.
+    // The quorum is checked even if `node` is a learner. That the metadata could be read proves no quorum, because the leader
+    // may have answered under its lease.
     if reachable_voters < needed {
         return Some(StopObstacle::Quorum { ready: reachable_voters, needed });
     }
@@ -445,10 +457,13 @@ fn stop_obstacle(
         let Some(partition_state) = metadata.partition(id) else { continue };
         let Some(topic) = metadata.topic(id.topic) else { continue };
         let remaining_isr = without_node(&partition_state.in_sync);
+        // The controller may elect any replica in the ISR, so the worst connected one counts.
         let reachable_replicas = reachable_counts(&remaining_isr, ready_members).min().unwrap_or(0);
         if reachable_replicas < partition_state.min_in_sync(topic.spec.min_in_sync) {
             endangered_count += 1;
-            first_endangered.get_or_insert((&topic.spec.name, id.number));
+            if first_endangered.is_none() {
+                first_endangered = Some((&topic.spec.name, id.number));
+            }
         }
     }
     let (topic, partition) = first_endangered?;

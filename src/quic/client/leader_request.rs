@@ -95,7 +95,7 @@ impl ExpectedLog {
 
 /// The result of a request.
 pub(super) struct RequestOutcome {
-    /// The last route that it took.
+    /// The route of the last attempt; `None` if none was sent.
     pub(super) route: Option<Route>,
     /// The cluster that has answered, if it has an ID.
     pub(super) cluster: Option<ClusterId>,
@@ -108,16 +108,19 @@ pub(super) struct LeaderRequest {
     /// The records, if the request appends a batch.
     payload: Option<Payload>,
     expected_log: ExpectedLog,
+    /// Tracks the deadline and the failures, and decides whether to retry.
     call: PartitionCall,
+    /// The route of the last attempt; `None` until one is sent.
     route: Option<Route>,
     state: State,
-    /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
+    /// Time at which the attempt next checks that its node still leads. Cancelling `advance` does not postpone it.
     next_leader_check_at: Instant,
     /// Length of the last backoff; zero until an attempt has failed.
     backoff: Duration,
     /// Whether the leader has refused the batch, and has not admitted it since.
     is_batch_refused: bool,
-    /// Time at which the request began. An unknown partition is reported only with newer metadata. `None` once it has refreshed that.
+    /// The request's one refresh of the metadata: before it reports an unknown topic or partition, it fetches metadata that is
+    /// newer than this time, at which it began. `None` once that refresh has started.
     refresh_needed_since: Option<Instant>,
 }
 
@@ -126,18 +129,18 @@ enum State {
     Waiting(PendingOutcome),
     /// Waits for the answer to whether the leader admits the batch.
     Probing(PendingOutcome),
-    /// Waits until a time, or until the metadata differs from this view.
+    /// Waits until the time `until`, or until the metadata differs from `metadata_view`.
     BackingOff { until: Instant, metadata_view: PartitionView },
     /// Waits for metadata from after this time, because the local copy lacks the partition.
     Refreshing { since: Instant },
-    /// Has its result, from this cluster if the answer names one.
+    /// Has its result. `cluster` is the cluster ID in the answer, if there is one.
     Ended { cluster: Option<ClusterId>, result: Result<Answer, Unanswered> },
 }
 
 /// A batch, before its first attempt.
 pub(super) struct NewBatch {
     pub(super) payload: Payload,
-    /// The batch in flight that it must follow.
+    /// The producer ID and sequence number of the batch in flight that this one must follow in the log.
     pub(super) predecessor: Option<Stamp>,
     /// Time during which it may be sent again once a node may have written it.
     pub(super) retry_window: Duration,
@@ -187,6 +190,7 @@ impl LeaderRequest {
             expected_log,
             call,
             route: None,
+            // A placeholder, which the first attempt replaces.
             state: State::BackingOff { until: now, metadata_view: PartitionView::default() },
             next_leader_check_at: now,
             backoff: Duration::ZERO,
@@ -208,6 +212,11 @@ impl LeaderRequest {
         !self.backoff.is_zero()
     }
 
+    /// Returns whether a node may have carried out an earlier attempt.
+    fn may_have_taken_effect(&self) -> bool {
+        self.call.failure_without_effect().is_none()
+    }
+
     fn is_deletion(&self) -> bool {
         matches!(self.question, Question::Delete(_))
     }
@@ -225,6 +234,7 @@ impl LeaderRequest {
         if let Err(unanswered) = self.call.begin(target.manager.client().now()) {
             return self.fail(unanswered);
         }
+        // A standalone request is sent by itself, not batched in an exchange.
         let is_standalone = !target.manager.supports_exchanges();
         let error = match target.route() {
             Ok(route) if self.bound_partition().is_some_and(|partition| partition != route.partition) => {
@@ -260,17 +270,17 @@ impl LeaderRequest {
         }
     }
 
-    /// Returns the partition to which the request is bound: by its caller, or by an attempt that may have changed it.
+    /// Returns the partition ID to which the request is bound: by its caller, or by an attempt that may have changed that log.
     fn bound_partition(&self) -> Option<PartitionId> {
         if self.expected_log.partition.is_some() {
             return self.expected_log.partition;
         }
         let last_route = self.route.as_ref()?;
-        let may_have_written = self.payload.is_some() && self.call.failure_without_effect().is_none();
+        let may_have_written = self.payload.is_some() && self.may_have_taken_effect();
         (self.is_deletion() || may_have_written).then_some(last_route.partition)
     }
 
-    /// Sends the request to a leader, unless that would refuse it.
+    /// Sends the request to a leader. Backs off instead if the metadata shows that the leader would refuse the batch.
     fn send(
         &mut self,
         target: &TargetPartition,
@@ -279,10 +289,10 @@ impl LeaderRequest {
         is_standalone: bool,
     ) {
         let acks = self.question.produce().map(|produce| produce.acks);
-        // The leader can still confirm a batch that it has committed.
+        // A batch that may have been written is sent despite a shortage, because the leader can confirm that it is committed.
         if acks == Some(Acks::All)
             && let Some(shortage) = target.isr_shortage()
-            && self.call.failure_without_effect().is_some()
+            && !self.may_have_taken_effect()
         {
             self.call.record_not_attempted(&shortage);
             return self.back_off(target);
@@ -300,7 +310,8 @@ impl LeaderRequest {
             && batch_bytes > UNPROBED_BATCH_BYTES_MAX
             && target.manager.supports_batch_fencing();
         self.state = if needs_probe && let Some(acks) = acks {
-            State::Probing(send_question(Question::Admits(acks, saturating_u32(batch_bytes)), None))
+            let dry_run = Question::Admits(acks, saturating_u32(batch_bytes));
+            State::Probing(send_question(dry_run, None))
         } else {
             State::Waiting(send_question(self.question.clone().after(predecessor), self.payload.clone()))
         };
@@ -332,6 +343,7 @@ impl LeaderRequest {
         let (cluster, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
             reply = match reply {
+                // The leader would accept the batch.
                 Ok(Reply::Told(Ok(_))) => {
                     self.is_batch_refused = false;
                     return self.attempt(target, None);
@@ -382,6 +394,8 @@ impl LeaderRequest {
     }
 
     /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
+    ///
+    /// `read_timeout` is that of [`wait`](Self::wait), and `None` for a batch. Only a request that has one can fail here.
     pub(super) async fn advance(
         &mut self,
         target: &TargetPartition,
@@ -428,7 +442,8 @@ impl LeaderRequest {
             return Ok(());
         }
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
-        // A deletion does not wait behind other records, but for its replicas.
+        // While the node keeps sending records, the answer may be queued behind them, so the deadline is extended. That does
+        // not apply to a deletion, which waits for its replicas.
         let is_deletion = matches!(self.question, Question::Delete(_));
         if !is_deletion
             && let Some(read_timeout) = read_timeout
@@ -460,7 +475,7 @@ impl LeaderRequest {
         Ok(())
     }
 
-    /// Sends a batch again at once if its attempt has failed, behind its `predecessor`.
+    /// Sends a batch again at once if its attempt has failed. The batch must follow `predecessor` in the log.
     ///
     /// Returns whether the batch is now on its way, or written.
     pub(super) fn resend_if_failed(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
@@ -531,5 +546,6 @@ fn withdraw_attempt(pending_outcome: &mut PendingOutcome, reason: &str) -> Outco
     let was_never_sent = pending_outcome.withdraw();
     let reason = reason.to_owned();
     let failure = if was_never_sent { Failure::NotSent(reason) } else { Failure::Lost(reason) };
-    (None, Err(failure))
+    let cluster = None;
+    (cluster, Err(failure))
 }

@@ -111,7 +111,7 @@ impl Client {
         self.raise_feature_level().await?;
         let deadline = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
-        // A lease protects nothing if the answer took almost its whole lifetime.
+        // If the reply took almost the whole lifetime, the session already counts as lost. Open another one.
         while !session.is_valid() && self.now() < deadline {
             session = self.open_session(lifetime).await?;
         }
@@ -130,10 +130,10 @@ impl Client {
     }
 }
 
-/// Renews a session until it is lost.
+/// Renews a session until it is lost. `_renewal_stopped` is raised when this returns or is aborted.
 async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
     let client = session.client();
-    // A slow renewal stays in flight beside the next one, which may be just as slow.
+    // A slow renewal is not cancelled when the next one is sent, because the next one may be just as slow.
     let mut renewals_in_flight = Vec::new();
     let mut next_renewal_at = client.now();
     while let Some(valid_until) = session.lease_time().until()
@@ -148,14 +148,15 @@ async fn renew(session: ClientSession, _renewal_stopped: SetOnDrop<bool>) {
         }
         if renewals_in_flight.is_empty() || next_renewal_at <= client.now() {
             renewals_in_flight.push(Box::pin(session.renew_lease()));
-            next_renewal_at = client.now() + lease_time.patience();
+            let renewal_timeout = lease_time.patience();
+            next_renewal_at = client.now() + renewal_timeout;
         }
         let wake_at = client.wake_at(valid_until.min(next_renewal_at));
         match timeout_at(wake_at, take_first_ready(&mut renewals_in_flight)).await {
             Ok(Ok(())) => {}
             Ok(Err(ClientError::Rejected(Rejection::Denied(_)))) => return session.abandon(),
             Ok(Err(_)) => sleep(RETRY_DELAY).await,
-            // The node may be gone, which its connection shows only later. So the next renewal tries another node.
+            // No answer in time. The node may be gone although its connection is still open, so try another node next.
             Err(_) => client.prefer_node(None),
         }
     }
@@ -246,7 +247,7 @@ impl Lease {
         }
     }
 
-    /// Waits until the lease is lost or ended, but ignores a drain.
+    /// Waits until the lease is lost or ended, but does not count a shutdown in progress as a loss.
     pub(super) async fn expired(&self) {
         while let Some(remaining) = self.remaining_ignoring_shutdown() {
             tokio::select! {

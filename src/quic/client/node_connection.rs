@@ -44,6 +44,7 @@ pub(super) enum StreamKind {
 
 impl StreamKind {
     pub(super) fn of(request: &Request) -> StreamKind {
+        // `Ask` is a request to one partition that is not part of an exchange.
         let is_standalone = matches!(request, Request::Ask { .. });
         match request.direction() {
             Some(direction) if !is_standalone => StreamKind::Exchanges(direction),
@@ -60,7 +61,7 @@ pub(super) type ConnectionSlot = AsyncMutex<NodeConnection>;
 
 #[derive(Default)]
 pub(super) struct NodeConnection {
-    /// The node that has answered at this address.
+    /// The node that has answered at this address; `None` until a dial has succeeded.
     pub(super) node: Option<NodeId>,
     /// The main stream, which carries plain requests.
     pub(super) main_stream: Option<RequestStream>,
@@ -74,6 +75,7 @@ struct LastDial {
     ended_at: Instant,
     /// Generation of the client's certificate.
     generation: u64,
+    /// `None` if the dial has succeeded.
     error: Option<DialError>,
 }
 
@@ -114,7 +116,7 @@ impl NodeConnection {
         Some(FailedDial { ended_at: *ended_at, generation: *generation, error })
     }
 
-    /// Returns a stream of the connection of `main_stream` for this traffic.
+    /// Returns a stream of the connection of `main_stream` for this kind of request.
     pub(super) async fn stream_for(
         &mut self,
         stream_kind: StreamKind,
@@ -175,7 +177,7 @@ impl Dialer {
         slot: &mut OwnedMutexGuard<NodeConnection>,
     ) -> Result<RequestStream, DialError> {
         let generation = self.endpoint.generation.get();
-        // A refusal stands until the node has answered a request.
+        // A node can refuse the certificate after the handshake, so only a reply disproves an earlier refusal.
         let was_refused = slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
         let (node, stream) = match self.connect(confirmation).await {
@@ -190,7 +192,9 @@ impl Dialer {
         Ok(stream)
     }
 
-    /// Makes new requests use a connection. The previous one closes when its requests have been answered.
+    /// Makes new requests use the connection of `stream`, and schedules its replacement for when it is outdated.
+    ///
+    /// The previous connection closes when its requests have been answered.
     fn install(self, slot: &mut OwnedMutexGuard<NodeConnection>, node: NodeId, stream: RequestStream) {
         let connection = stream.connection().clone();
         let generation = stream.certificate_generation();
@@ -207,7 +211,7 @@ impl Dialer {
         };
     }
 
-    /// Opens the successor of a connection, which stays in use until then.
+    /// Opens a new connection, and installs it. The old one stays in use until then.
     async fn replace_connection(self, slot: Weak<ConnectionSlot>) {
         let (node, stream) = loop {
             match self.connect(Confirmation::FirstReply).await {
@@ -236,6 +240,7 @@ impl Dialer {
             .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
         let stream = RequestStream::open(connection, trusted_peer, generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
+            // This sends the first request, which asks for the node's lineage.
             expectations.check(&stream).await?;
         }
         Ok((node, stream))

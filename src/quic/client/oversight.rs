@@ -131,7 +131,8 @@ impl Client {
         while let Some(first_id) = next_id {
             let (applied, answer) = self.query_access(AccessQuery::Sessions(selector, first_id)).await?;
             let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
-            // A client that keeps opening sessions must not keep this from ending.
+            // A session's ID is a log index. Paging stops at the index of the first answer, so that it ends even if a client
+            // keeps opening sessions.
             let newest_id = *first_applied_index.get_or_insert(applied);
             next_id = match page.next {
                 Some(id) if id <= newest_id => Some(id),
@@ -151,13 +152,14 @@ impl Client {
         Ok(sessions)
     }
 
-    /// Adds the ephemeral keys to sessions.
+    /// Reads the ephemeral keys page by page, and adds them to `sessions`, which must be sorted by ID.
     async fn read_ephemeral_keys(&self, mut sessions: &mut [SessionStatus]) -> Result<(), ClientError> {
         let mut cursor = KeyCursor::default();
         let mut holders = Holders::new();
         while let Some(first_session) = sessions.first()
             && let Some(last_session) = sessions.last()
         {
+            // Skip the keys of the sessions before the first one that is left.
             let start = cursor.max(KeyCursor { session: first_session.id, key: Bytes::new() });
             let page: Vec<(LogIndex, Bytes)> = self
                 .query_store(&Query::Held { sessions: start.session..=last_session.id, from: start.key })
@@ -200,6 +202,7 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the keys of the entries that hold a lock, or the key of the leader of an election.
     async fn holder_keys(&self, queue: Queue, name: &str) -> Result<Vec<Bytes>, ClientError> {
         let entries = self.read_queue(queue, name).await?;
         let shared_holder_count = if queue == Queue::Lock {

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::lease::Lease;
 use super::lifecycle::Stage;
 use super::session::{LeaveMode, RETRY_DELAY, Releasable};
-use super::watch::Watch;
+use super::watch::{Polled, Watch};
 use crate::application::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::base::id::LogIndex;
 use crate::client::{Answered, Holding, Place, Queue, Rule, is_queue_entry, is_shared_entry};
@@ -72,6 +72,7 @@ const KEY_WATCH_DELAY: Duration = Duration::from_secs(1);
 #[doc(alias("mutex", "Held"))]
 pub struct LockGuard {
     key_guard: QueueKeyGuard,
+    /// The fencing token: the log index at which the key was created.
     token: LogIndex,
     /// The guard's lease, which is also lost when the guard's key is deleted.
     lease: Lease,
@@ -83,9 +84,9 @@ pub struct LockGuard {
 #[derive(Debug)]
 struct QueueKeyGuard {
     lease: Lease,
-    /// The entry in the queue.
+    /// The key of the entry, and the state of its wait in the queue.
     place: Place,
-    /// Whether there is no key to delete.
+    /// Whether the key was deleted or never written, so that dropping this value has nothing to do.
     is_released: bool,
 }
 
@@ -132,6 +133,7 @@ impl LockGuard {
         // Applies an operation only if the key is still the one that this guard has created.
         let if_still_held =
             |operation| Transaction::new().when(key.clone(), Test::CreatedAt(self.token)).then(operation);
+        // `hold` writes an ephemeral key, which belongs to the session.
         let update = if_still_held(Operation::hold(key.clone(), value));
         let transacted = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
         match &transacted.outcomes[..] {
@@ -140,6 +142,7 @@ impl LockGuard {
             [Outcome::Put(_)] => {
                 let _ = session.transact_prefixed(&if_still_held(Operation::delete(key.clone()))).await;
             }
+            // The condition has failed, so the key is gone.
             _ => {}
         }
         Err(ClientError::LeaseLost)
@@ -165,7 +168,7 @@ impl LockGuard {
     /// Fails like [`LockGuard::release`]. Returns [`ClientError::LeaseLost`] if the lease runs out while no node answers.
     pub async fn leave(self) -> Result<(), ClientError> {
         let lease = self.key_guard.lease.clone();
-        // A request that waits for the others can outlast the lease by far.
+        // Waiting for the other participants can take much longer than the lease lasts.
         let lease_expiry = async {
             lease.expired().await;
             if lease.session().client().has_reached(Stage::Closed) {
@@ -200,7 +203,7 @@ async fn watch_key(client: Client, mut holding: Holding, key_deleted: Signal<boo
         let query = holding.query();
         let on_answer = |answer: &Answered| {
             let has_changes = holding.answered(answer.applied, &answer.answer)?;
-            Ok(((), has_changes))
+            Ok(Polled { value: (), has_changes })
         };
         match client.query_or_watch_store(&query, on_answer).await {
             Ok(()) => {}
@@ -322,7 +325,7 @@ impl Lease {
         self.enter_queue(Queue::Service, service, Rule::Always, Some(value.into())).await
     }
 
-    /// Adds a key to a queue, and waits until `rule` lets it proceed.
+    /// Adds a key to a queue, and waits until `rule` lets it proceed. `value` is the application's value for the key, if any.
     async fn enter_queue(
         &self,
         queue: Queue,
@@ -337,29 +340,38 @@ impl Lease {
             Place::new(queue, &session.client().prefixed_name(name), rule, session.id(), entry_number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut key_guard = QueueKeyGuard { lease: self.clone(), place, is_released: false };
-        let wait_for_turn = async {
-            let result = session.transact_prefixed(&key_guard.place.entry(value)).await;
-            // A denied command has written no key.
-            key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
-            let token = result?.at;
-            key_guard.place.entered(token);
-            session.wait_for_turn(&mut key_guard.place, self.wait_timeout()).await?;
-            Ok::<LogIndex, ClientError>(token)
-        };
+
         let token = tokio::select! {
-            biased;
-            token = wait_for_turn => token.map_err(expired_as_lease_lost)?,
-            () = self.lost() => {
-                session.client().fail_if_reached(Stage::Draining).await?;
-                return Err(ClientError::LeaseLost);
-            }
-        };
+                    biased;
+                    token = self.write_key_and_wait(&mut key_guard, value) => token.map_err(expired_as_lease_lost)?,
+                    () = self.lost() => {
+        // A shutdown also counts as a loss, but has its own error.
+                        session.client().fail_if_reached(Stage::Draining).await?;
+                        return Err(ClientError::LeaseLost);
+                    }
+                };
         let key_deleted = Signal::new(false);
         let holding = Holding::new(key_guard.place.key().clone(), token);
         let client = session.client();
         let key_watcher =
             client.spawn(self.runtime(), watch_key(client.clone(), holding, key_deleted.clone()));
         Ok(LockGuard { lease: self.with_key_deleted(key_deleted), key_guard, token, key_watcher })
+    }
+
+    /// Writes the key of a queue entry, waits until it may proceed, and returns its fencing token.
+    async fn write_key_and_wait(
+        &self,
+        key_guard: &mut QueueKeyGuard,
+        value: Option<Bytes>,
+    ) -> Result<LogIndex, ClientError> {
+        let session = self.session();
+        let result = session.transact_prefixed(&key_guard.place.entry(value)).await;
+        // A denied command has written no key.
+        key_guard.is_released = result.as_ref().is_err_and(|error| error.denial().is_some());
+        let token = result?.at;
+        key_guard.place.entered(token);
+        session.wait_for_turn(&mut key_guard.place, self.wait_timeout()).await?;
+        Ok(token)
     }
 
     /// Sets a text that identifies the owner of this lease, such as its host and process ID.

@@ -47,7 +47,7 @@ struct SharedConnection {
     writer_queue: WriterQueue,
     /// Generation of the client's certificate in the handshake.
     certificate_generation: u64,
-    /// Ends the tasks that would keep an unused connection open.
+    /// Raised when the last stream is dropped. It ends the tasks that would keep the connection open.
     is_unused: SetOnDrop<bool>,
 }
 
@@ -57,11 +57,11 @@ struct Shared {
     pending: Mutex<PendingRequests>,
     /// Wakes the writer.
     frames_queued: Notify,
-    /// The queue of the callers that wait for space in the buffer.
+    /// A fair lock, which serves as the FIFO queue of the callers that wait for space in the buffer.
     waiters: tokio::sync::Mutex<()>,
     /// Wakes the first waiter.
     space_freed: Notify,
-    /// Time at which more of a long answer has last arrived.
+    /// Time at which the last chunk of a long reply has arrived.
     last_progress_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -75,6 +75,7 @@ struct PendingRequests {
     last_request_id: u64,
     /// Encoded requests that wait for the writer.
     unwritten_frames: Vec<u8>,
+    /// The caller of each unanswered request, by request ID.
     reply_senders: SortedMap<u64, oneshot::Sender<Reply>>,
 }
 
@@ -134,7 +135,9 @@ impl RequestStream {
             shared_connection.connection.open_bi().await.map_err(|error| dial_error(&error))?;
         let _ = send_stream.set_priority(priority);
         let shared = Arc::new(Shared::default());
-        let frame_writer = FrameWriter::new(send_stream, shared_connection.writer_queue.clone(), None);
+        let write_timeout = None;
+        let frame_writer =
+            FrameWriter::new(send_stream, shared_connection.writer_queue.clone(), write_timeout);
         spawn(Arc::clone(&shared).write_frames(frame_writer));
         let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
             .with_progress(Arc::clone(&shared.last_progress_at));
@@ -152,7 +155,7 @@ impl RequestStream {
         lock(&self.0.shared.pending).reply_senders.len()
     }
 
-    /// Returns the time at which more of a long answer has last arrived.
+    /// Returns the time at which the last chunk of a long reply has arrived.
     pub(super) fn last_progress_at(&self) -> Option<Instant> {
         *lock(&self.0.shared.last_progress_at)
     }
@@ -168,9 +171,10 @@ impl RequestStream {
             Box::pin(shared.wait_for_space()).await;
         }
         let (reply_sender, reply_receiver) = oneshot::channel();
-        let guard = PendingRequestGuard { shared, id: self.enqueue(request, reply_sender)? };
+        let id = self.enqueue(request, reply_sender)?;
+        let guard = PendingRequestGuard { shared, id };
         let reply = reply_receiver.await;
-        // The task that has answered or dropped the request has also removed it.
+        // The reply reader has already removed the request, so the guard has nothing to do.
         core::mem::forget(guard);
         reply.map_err(|_| self.unanswered_failure())
     }
@@ -194,7 +198,7 @@ impl RequestStream {
         pending.last_request_id += 1;
         let id = pending.last_request_id;
         let was_buffer_empty = pending.unwritten_frames.is_empty();
-        // A node closes the connection on a longer request, and all other requests on it would be lost.
+        // On a request beyond `REQUEST_BYTES_MAX`, a node would close the connection, with all other requests on it.
         if let Err(error) =
             (Frame::Request { id, request }).encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX)
         {

@@ -9,6 +9,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{PendingGuard, Stage};
+use super::watch::Polled;
 use super::{RequestKind, expect_committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
@@ -72,7 +73,7 @@ pub(super) enum LeaveMode {
 /// ```
 #[derive(Clone)]
 pub struct ClientSession {
-    /// Ends the session with the last clone, if it is that of a lease.
+    /// Set for the session of a lease, which ends when its last clone is dropped.
     #[expect(dead_code, reason = "it does its work when it is dropped")]
     end_on_drop: Option<Arc<SessionGuard>>,
     client: Client,
@@ -91,6 +92,7 @@ pub struct ClientSession {
 struct SessionGuard {
     session: ClientSession,
     runtime: Handle,
+    /// Makes a shutdown wait briefly for the application to drop the lease.
     _lease_guard: PendingGuard,
 }
 
@@ -228,7 +230,7 @@ impl ClientSession {
         let _write_guard =
             if self.is_releasing { self.client.begin_release() } else { self.client.begin_write().await? };
         let mut is_retry = false;
-        // The timeout starts when the command has its first number.
+        // The timeout starts once the command has a sequence number, and a retry under a new number does not restart it.
         let mut first_deadline = None;
         loop {
             let in_flight = self.assign_number(is_retry).await?;
@@ -263,7 +265,7 @@ impl ClientSession {
         lock(&self.sequence_numbers).answered(self.client.now(), number, reply, &call)
     }
 
-    /// Assigns the next number as soon as one is available.
+    /// Assigns the next sequence number, as soon as the limit on commands in flight allows.
     async fn assign_number(&self, is_retry: bool) -> Result<InFlightGuard<'_>, ClientError> {
         let _guard = self.numbering_lock.lock().await;
         loop {
@@ -282,6 +284,7 @@ impl ClientSession {
         self.client.fail_if_reached(Stage::Stopping).await?;
         let session = self.clone_for_release();
         place.leave(&lock(&self.sequence_numbers));
+        // There is no transaction for the removal while an earlier command that could recreate the entry is in flight.
         let removal = loop {
             let number_freed = self.number_freed.notified();
             let removal = place.removal(&lock(&self.sequence_numbers));
@@ -295,13 +298,15 @@ impl ClientSession {
             result => result?,
         };
         let existed = place.removed(&transacted, waits_for_others).is_ok();
-        match session.wait_for_turn(&mut place, None).await {
+        // Finish leaving. At a barrier, this can wait for the other participants.
+        let wait_timeout = None;
+        match session.wait_for_turn(&mut place, wait_timeout).await {
             Err(ClientError::Closed) if waits_for_others => Err(ClientError::Unknown(
                 "the participant has left the barrier, but its client was closed before the others had"
                     .to_owned(),
             )),
             Err(error) if waits_for_others => Err(error),
-            // Without a wait, the remaining steps are only cleanup.
+            // For a participant that does not wait for others, the steps after the removal are only cleanup, and may fail.
             Ok(()) | Err(_) => Ok(existed),
         }
     }
@@ -316,12 +321,13 @@ impl ClientSession {
         // The timeout starts with the first watch.
         let mut wait_deadline = None;
         loop {
+            // `place` asks for a transaction or a query, or for neither once it may proceed.
             let result = if let Some(transaction) = place.change() {
                 self.transact_prefixed(&transaction).await.map(|transacted| place.changed(&transacted))
             } else if let Some(query) = place.query() {
                 let on_answer = |answer: &Answered| {
                     let has_changes = place.answered(answer.applied, &answer.answer)?;
-                    Ok(((), has_changes))
+                    Ok(Polled { value: (), has_changes })
                 };
                 let response = self.client.query_or_watch_store(&query, on_answer);
                 if matches!(query, Query::Watch { .. })
@@ -336,7 +342,7 @@ impl ClientSession {
                 return Ok(());
             };
             match result {
-                // The participant keeps its queue entry for as long as its lease lasts.
+                // Retry through an outage: the participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
                     if !self.is_valid() {
                         return Err(ClientError::LeaseLost);
@@ -400,6 +406,7 @@ impl Client {
                     is_releasing: false,
                 })
             }
+            // The reply to an `Open` for which there is no space.
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
             (other, _) => Err(ClientError::unexpected(&other)),
         }

@@ -98,6 +98,7 @@ impl Client {
                 return Err(ClientError::StateUnreadable(index));
             }
             sleep(RETRY_DELAY).await;
+            // The snapshot is requested only once. Further requests poll for its index.
             request = NodeRequest::Health;
         }
     }

@@ -59,10 +59,10 @@ impl Client {
     /// it cannot be used, because its secret is lost.
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
         let token = self.random_token()?;
-        let authority = token.authority;
+        let pinned_ca_hash = token.authority;
         self.enroll(EnrollmentRequest::Change(Change::Create {
             key: token.public_key(),
-            authority,
+            authority: pinned_ca_hash,
             uses,
             lifetime,
         }))
@@ -136,6 +136,7 @@ impl Client {
         };
         let first_waiting_node = uncertified_joins.first().map(|(node, _)| *node);
         let credentials = self.credentials();
+        // Keep the joins that `authority` can sign. `join.authority` is the hash of the CA that the join's token pins.
         uncertified_joins.retain(|(_, join)| authority.root_for(join.authority, &credentials).is_some());
         if uncertified_joins.is_empty()
             && let Some(node) = first_waiting_node
@@ -161,7 +162,11 @@ impl Client {
         // This makes the leader the preferred node.
         self.members().await?;
         let reply = self.call(|| NodeRequest::Health.into()).await?;
-        Ok(Health::of_reply(&reply).map(|health| health.pending_joins).unwrap_or_default())
+        match Health::of_reply(&reply) {
+            Some(health) => Ok(health.pending_joins),
+            // An earlier release reports no health.
+            None => Ok(Vec::new()),
+        }
     }
 
     /// Cancels a pending join or replacement, and returns the new membership. Requires an operator certificate.
@@ -175,7 +180,7 @@ impl Client {
     pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
         let pending_join = self.pending_joins().await?.into_iter().find(|join| join.node == node);
         let client = self.begin_operation().await?;
-        // Only a member can be removed.
+        // Only a member can be removed, so a node that is none yet is first added as a learner.
         if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) =
             pending_join
         {
@@ -185,7 +190,7 @@ impl Client {
         client.change_members(vec![Step::Remove(node)]).await
     }
 
-    /// Asks the node of this process whether a joining node may apply, and which member it would replace.
+    /// Asks the node of this process whether a join would be accepted, and which member it would replace.
     pub(in crate::quic) async fn preview(
         &self,
         joiner: JoiningNode,
@@ -257,7 +262,7 @@ impl Client {
         while Instant::now() < deadline {
             let reply = client.call(|| request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
-            // An earlier version passes the request to its state machine.
+            // A node of an earlier release passes the request to its state machine, so the answer cannot be decoded.
             match reply.node_answer().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(POLL_INTERVAL).await,
                 EnrollmentResponse::Refused(refusal) => return Err(refusal.into()),

@@ -80,6 +80,7 @@ const FIRST_VERSION: u16 = 1;
 /// ```
 pub struct TypedClient<'a, T> {
     client: &'a Client,
+    /// The session in which commands are applied exactly once; `None` proposes them without one.
     session: Option<&'a ClientSession>,
     state_type: PhantomData<fn() -> T>,
 }
@@ -169,7 +170,7 @@ impl Client {
         self.read_from_local_node(|| Request::QueryStale { query: query.clone() }).await
     }
 
-    /// Repeats a read at the node in this process until that answers it.
+    /// Sends a read to the node in this process, and retries while the node is busy or not ready.
     async fn read_from_local_node(
         &self,
         make_request: impl Fn() -> Request + Sync,
@@ -267,7 +268,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 Ok(CommandResult::Answer(answer)) => return Ok((at.index, answer)),
                 Ok(CommandResult::TooEarly(active_version)) => (T::version_for(command), active_version),
                 Ok(CommandResult::NoMachine) => {
-                    // Only a later version can add the state machine.
+                    // The cluster runs only the key-value store, so the command needs at least the next version.
                     let active_version = self.version_without_machine().await?;
                     (T::version_for(command).max(active_version.saturating_add(1)), active_version)
                 }
@@ -284,7 +285,7 @@ impl<T: Messages> TypedClient<'_, T> {
         }
     }
 
-    /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
+    /// Returns the active version of a cluster that has only the key-value store. Fails if no later version can add `T`.
     async fn version_without_machine(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status: Option<MachineStatus> = reply.node_answer();
@@ -293,7 +294,7 @@ impl<T: Messages> TypedClient<'_, T> {
         Ok(active_rules.version)
     }
 
-    /// Explains why a node could not decode a value, by trying the same here.
+    /// Returns the error for a value that a node could not decode. Decoding it locally shows whether the types differ.
     fn undecodable_error<V: DeserializeOwned + Serialize>(value_kind: &str, value: &V) -> ClientError {
         let problem = format!("the cluster cannot decode this {value_kind}");
         match check_round_trip(value, T::depth_max()) {
@@ -356,7 +357,7 @@ impl<T: Messages> TypedClient<'_, T> {
         }
     }
 
-    /// Sends a query with `send`. Returns `None` if it still waits.
+    /// Sends a query with `send`. Returns `None` if the query is a watch that has nothing to report yet.
     async fn send_query<F: Future<Output = Result<Answered, ClientError>>>(
         &self,
         query: &T::Query,
@@ -381,6 +382,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 Err(encoding_error("the reply cannot be encoded", &reason))
             }
             _ if answer.is_empty() => Err(Self::undecodable_error("query", query)),
+            // The key-value store has read the query as a key that does not exist.
             _ if !is_resent_without_mode && Answer::decode(&answer) == Ok(Answer::Value(None)) => {
                 Err(ClientError::Answer(
                     "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),

@@ -56,6 +56,13 @@ pub struct Watch {
     position: WatchPosition,
 }
 
+/// What a caller has made of the answer to a query of the store.
+pub(super) struct Polled<T> {
+    pub(super) value: T,
+    /// Whether the answer had changes. After a long poll without any, the next one is delayed.
+    pub(super) has_changes: bool,
+}
+
 /// # Watches
 impl Client {
     /// Watches a range of keys for changes after the log index `after`, or from now on if that is `None`.
@@ -85,19 +92,17 @@ impl Client {
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Queries the store. A [`Query::Watch`] is sent as a long poll.
-    ///
-    /// `on_answer` returns the value for the caller, and whether the answer had changes. Without changes, this delays the next poll.
+    /// Queries the store, and returns the value that `on_answer` makes of the answer. A [`Query::Watch`] is sent as a long poll.
     pub(super) async fn query_or_watch_store<T>(
         &self,
         query: &Query,
-        on_answer: impl FnOnce(&Answered) -> Result<(T, bool), ClientError>,
+        on_answer: impl FnOnce(&Answered) -> Result<Polled<T>, ClientError>,
     ) -> Result<T, ClientError> {
         let Query::Watch { .. } = query else {
-            return on_answer(&self.query(query.encode()).await?).map(|(value, _)| value);
+            return on_answer(&self.query(query.encode()).await?).map(|polled| polled.value);
         };
         let next_poll_at = Instant::now() + EMPTY_ANSWER_INTERVAL;
-        let (value, has_changes) = on_answer(&self.watch_query(query.encode()).await?)?;
+        let Polled { value, has_changes } = on_answer(&self.watch_query(query.encode()).await?)?;
         if !has_changes {
             sleep_until(next_poll_at).await;
         }
@@ -110,7 +115,7 @@ impl Client {
         let on_answer = |answer: &Answered| {
             let changes = position.answered(answer.applied, &answer.answer)?;
             let has_changes = !changes.changes.is_empty();
-            Ok((changes, has_changes))
+            Ok(Polled { value: changes, has_changes })
         };
         self.query_or_watch_store(&query, on_answer).await
     }

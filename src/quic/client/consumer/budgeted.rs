@@ -38,6 +38,7 @@ impl Consumer {
         self.pending_skip = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
         let is_size_known = self.last_read_bytes > 0;
+        // An idle partition reserves nothing until its records arrive.
         let mut needed_bytes = if !has_backlog {
             0
         } else if is_size_known {
@@ -72,7 +73,7 @@ impl Consumer {
         let PartitionRequest::Consume(consume) = self.reader.request(ONE_BATCH_BYTES, Duration::ZERO) else {
             return Ok(false);
         };
-        // At a lower feature level, the answer would have records.
+        // Without exchanges, the leader would answer the question below with records, for which no memory is reserved.
         if !self.target.manager.supports_exchanges() {
             return Ok(true);
         }

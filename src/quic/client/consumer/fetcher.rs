@@ -27,8 +27,9 @@ use crate::quic::Route;
 use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, RequestOutcome, TargetPartition};
 
-/// Number of ranges that are read ahead even if they exceed the window, and their maximum number.
+/// Number of ranges that are read ahead even if they exceed the flow-control window.
 const PREFETCHES_MIN: usize = 2;
+/// Maximum number of ranges that are read ahead.
 const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
 
 /// The requests in progress.
@@ -68,8 +69,8 @@ pub(super) async fn wait_for_read(
 }
 
 fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
-    target.manager.client().request_timeout()
-        + question.consume().map(|consume| consume.wait).unwrap_or_default()
+    let wait_for_records = question.consume().map_or(Duration::ZERO, |consume| consume.wait);
+    target.manager.client().request_timeout() + wait_for_records
 }
 
 /// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
@@ -121,7 +122,7 @@ impl Fetcher {
         Ok(self.current_request.take().expect("it was just inserted").into_outcome())
     }
 
-    /// Returns the answer that continues at `next_offset`, unless nothing was read ahead or that has failed.
+    /// Returns the answer that continues at `next_offset`, or `None` if nothing was read ahead or the prefetch has failed.
     async fn take_prefetched(
         &mut self,
         target: &TargetPartition,
@@ -139,6 +140,7 @@ impl Fetcher {
             if first_offset <= next_offset {
                 return Ok(self.prefetches.pop_front().map(|prefetch| prefetch.request.into_outcome()));
             }
+            // The previous answer was cut short, so read the gap before this prefetch.
             let gap_question = range_question(next_offset, first_offset, prefetch.reservation.bytes());
             if self
                 .current_request
@@ -177,7 +179,7 @@ impl Fetcher {
         let mean_batch_bytes = total_bytes.div_ceil(last_batches.len()).max(1);
         let mean_batch_records = total_records.div_ceil(to_u64(last_batches.len()));
         let chunk_bytes = window_bytes / CHUNKS_PER_WINDOW;
-        // Half a chunk leaves space for larger records.
+        // A range is sized for half a chunk of the window, because `range_question` asks for twice the estimate.
         let batches_per_range = (chunk_bytes / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let range_bytes = batches_per_range * mean_batch_bytes;
         let records_per_range = to_u64(batches_per_range) * mean_batch_records;
@@ -206,7 +208,7 @@ impl Fetcher {
 
 /// Returns the request for a range that has about this many bytes.
 fn range_question(range_start: Offset, range_end: Offset, estimated_bytes: usize) -> Question {
-    // The margin keeps the answer from being cut short if the records are larger.
+    // Twice the estimate keeps the answer from being cut short if the records are larger than the last ones.
     let bytes = saturating_u32(2 * estimated_bytes);
     Question::Range(
         Consume { from: range_start, bytes, wait: Duration::ZERO, from_anybody: false },

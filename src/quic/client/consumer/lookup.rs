@@ -73,9 +73,9 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
-        // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one too low.
+        // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one second too early.
         let earliest_timestamp = WallSeconds(time.0.saturating_sub(1));
-        // From the feature level of fencing on, the leader can narrow the range.
+        // The feature level of batch fencing also adds `Search`, with which the leader narrows the range to bisect.
         let can_search = self.target.manager.supports_batch_fencing();
         let log_range = if can_search {
             offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
@@ -121,6 +121,7 @@ impl Consumer {
                     }
                 }
                 Ok(_) => return Err(not_available_error()),
+                // The start of the log was deleted during the search.
                 Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
                     if middle < start =>
                 {
@@ -155,11 +156,12 @@ impl Consumer {
         let client = self.target.manager.client().clone();
         let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let deadline = client.now() + client.request_timeout();
+        // Only the leader against whose log the position was validated may delete. `None` allows any leader.
         let mut epoch = match self.reader.checked_in() {
             Some(epoch) => Some(epoch),
             None => self.validate_position().await?,
         };
-        // From here on, an attempt may have deleted the records.
+        // From here on, an attempt may have deleted the records. `TooLate` tells the caller so, and `Closed` would not.
         let map_closed_to_timeout = |failure| {
             if failure == PartitionError::from(ClientError::Closed).into() {
                 ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
@@ -183,8 +185,9 @@ impl Consumer {
         }
     }
 
-    /// Validates the position without moving it. Returns the leader epoch whose log matches, unless any log of the partition
-    /// would.
+    /// Validates the position without moving it, and returns the leader epoch in which it was validated.
+    ///
+    /// Returns `None` if there is no position, or no record to compare it with.
     async fn validate_position(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         if position.has_no_epochs() || position.offset() == Offset::default() {

@@ -30,7 +30,7 @@ use crate::quic::{PartitionError, PartitionManager, Route};
 
 /// Time that a node waits for new records before it returns an empty answer.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
-/// Longest time that a node waits.
+/// Longest wait for new records that a caller can request.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
 const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
@@ -167,7 +167,7 @@ pub struct Consumer {
     fetcher: Fetcher,
     /// The memory for the records that the consumer reads ahead.
     memory_share: MemoryShare,
-    /// Memory that the last read within a share has taken; 0 before the first.
+    /// Memory that the records of the last [`next_in`](Self::next_in) have taken; 0 before the first call.
     last_read_bytes: usize,
     /// The last high watermark that a leader has reported.
     high_watermark: Offset,
@@ -181,7 +181,7 @@ pub struct Consumer {
 
 /// The result of [`Consumer::probe`].
 pub(super) enum ProbeOutcome {
-    /// The leader has told what it knows. If the position is still not validated, the next probe should wait.
+    /// The leader has answered the read. If the position is still not validated, back off before the next probe.
     Answered,
     /// Another request has to follow at once.
     NeedsFollowUp,
@@ -330,7 +330,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the partition of the position, or else the one that has answered last.
+    /// Returns the ID of the partition: from the position if there is one, and otherwise from the last answer.
     fn known_partition(&self) -> Option<PartitionId> {
         self.position().map(RecordPosition::partition).or(self.partition_id)
     }
@@ -358,12 +358,12 @@ impl Consumer {
         Ok(self.target.manager.client().fail_if_reached(Stage::Stopping).await?)
     }
 
-    /// Returns the reader's next request.
+    /// Returns the reader's next request, in the form that suits the position and the cluster's feature level.
     fn next_question(&self, bytes_max: u32, wait: Duration) -> Question {
         let PartitionRequest::Consume(mut consume) = self.reader.request(bytes_max, wait) else {
             return Question::Plain(PartitionRequest::Offsets);
         };
-        // A read without a position, or before it, only serves to learn a leader epoch.
+        // If the reader has no position, or reads a record before its position, it only wants that record's leader epoch.
         let needs_only_epoch = self.reader.offset().is_none_or(|offset| consume.from < offset);
         if needs_only_epoch {
             return Question::Epoch(consume);
@@ -382,7 +382,7 @@ impl Consumer {
         Question::Plain(PartitionRequest::Consume(consume))
     }
 
-    /// Sends one request of the reader. Returns `None` if another one is to follow.
+    /// Sends one request of the reader, and returns the decoded items. Returns `None` if another request has to follow.
     async fn read_step<T>(
         &mut self,
         bytes_max: u32,
@@ -391,7 +391,7 @@ impl Consumer {
     ) -> Result<Option<Vec<T>>, ConsumeFailure> {
         let question = self.next_question(bytes_max, wait);
         let consume = question.consume().copied();
-        // A reader with a position recognizes another topic itself.
+        // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
         let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
         let RequestOutcome { route, cluster, result } =
@@ -399,6 +399,7 @@ impl Consumer {
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),
             (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
+            // An earlier request was bound to the old topic. The next one goes to the new topic.
             (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))))
                 if expected_partition.is_none() =>
             {
@@ -433,12 +434,9 @@ impl Consumer {
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
-                // Only an exchange names its cluster, and only exchanges can read ranges.
-                let is_from_exchange = cluster.is_some();
-                if let Ok(Answer::Consumed { batches, .. }) = &answer
-                    && is_from_exchange
-                    && bytes_max > ONE_BATCH_BYTES
-                {
+                // Reading ahead needs exchanges, and only the reply to an exchange has a cluster ID.
+                let may_read_ahead = cluster.is_some() && bytes_max > ONE_BATCH_BYTES;
+                if may_read_ahead && let Ok(Answer::Consumed { batches, .. }) = &answer {
                     self.fetcher.read_ahead(
                         &self.target,
                         &self.memory_share,
@@ -449,6 +447,7 @@ impl Consumer {
                 }
                 Ok(Some(items))
             }
+            // No record is returned until the position is validated.
             ReaderStep::Records(_) => Ok(Some(Vec::new())),
             ReaderStep::Again => Ok(None),
             ReaderStep::Refused(PartitionRequestError::Malformed(error)) => Err(ConsumeFailure::Damaged {
@@ -489,7 +488,9 @@ impl Consumer {
         (items, None)
     }
 
-    /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
+    /// Fails with the error for a discontinuity, and keeps `skip` for [`Consumer::skip_to_valid`].
+    ///
+    /// Returns `Ok` if a divergence or another topic was reported over a stale route, so that the caller reads again.
     async fn fail_on_discontinuity(
         &mut self,
         cluster: Option<ClusterId>,
@@ -527,7 +528,8 @@ impl Consumer {
         if !self.target.route().is_ok_and(has_same_leader) {
             return Ok(false);
         }
-        Ok(cluster.is_some() || !self.target.manager.supports_exchanges())
+        let lacks_cluster_id = cluster.is_none() && self.target.manager.supports_exchanges();
+        Ok(!lacks_cluster_id)
     }
 
     /// Updates the client's metadata with a linearizable read.

@@ -33,7 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             if let Some(member) = state.member.take() {
                 state.has_lost_progress |= member.group.has_uncommitted();
             }
-            // The lag of a member that hangs stays visible.
+            // A member that was evicted because its application hangs keeps reporting its lag.
             if !is_evicted(&shared, &state) || state.is_closing {
                 state.lags.clear();
             }
@@ -75,7 +75,9 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     shared.state().lags.clear();
     let manager = &shared.positions.manager;
     let topic = &shared.positions.topic;
-    let memory_share = manager.memory_share(manager.partitions(topic).unwrap_or(1));
+    // If the topic is unknown, `drive` reports that.
+    let partition_count = manager.partitions(topic).unwrap_or(1);
+    let memory_share = manager.memory_share(partition_count);
     let mut session =
         Session { shared, lease, memory_share, tasks: JoinSet::new(), readers: SortedMap::new() };
     let result = session.drive().await;
@@ -97,6 +99,7 @@ struct Session<'a> {
     memory_share: MemoryShare,
     /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
+    /// The readers of the partitions that the member owns, by partition number.
     readers: SortedMap<u32, ReaderHandle>,
 }
 
@@ -111,6 +114,7 @@ fn warn_of_idle_application(topic: &str) {
 }
 
 impl Session<'_> {
+    /// Joins the group, and feeds its state machine with inputs and timeouts until the session ends.
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
         let positions = &shared.positions;
@@ -124,7 +128,7 @@ impl Session<'_> {
         let group =
             Group::join(keys, session, shared.options.settings.clone(), partition_count, client.now());
         shared.state().member = Some(Member { group, lease: self.lease.clone() });
-        // Makes a shutdown wait until the member has left.
+        // Set when a shutdown begins, which then waits until the member has left.
         let mut release_guard = None;
         loop {
             let wake_at = {
@@ -158,8 +162,8 @@ impl Session<'_> {
                     }
                 }
                 let next_check_at = client.now() + RETRY_DELAY;
-                let wake_at = group.deadline().map_or(next_check_at, |deadline| deadline.min(next_check_at));
-                eviction_deadline.map_or(wake_at, |deadline| deadline.min(wake_at))
+                let deadlines = [group.deadline(), eviction_deadline].into_iter().flatten();
+                deadlines.fold(next_check_at, Ord::min)
             };
             shared.application_wakeup.notify_one();
             tokio::select! {
@@ -220,7 +224,7 @@ impl Session<'_> {
                 }
                 shared.events.send(GroupEvent::Lost(number));
             }
-            GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),
+            GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("`drive` handles these"),
         }
     }
 }
@@ -230,6 +234,7 @@ fn session_failure(error: ClientError) -> GroupFailure {
     if error == ClientError::LeaseLost { GroupFailure::Lost } else { error.into() }
 }
 
+/// Sends one long poll for changes of the group's keys. After a failure, it waits and reports `None`.
 async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
     let changes = client.poll_changes(&mut position).await.ok();
     if changes.is_none() {

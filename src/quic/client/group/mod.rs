@@ -8,6 +8,7 @@ mod options;
 mod reader;
 mod shared;
 
+use core::task::Poll;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -76,10 +77,11 @@ pub use self::options::GroupOptions;
 #[doc(alias = "ConsumerGroup")]
 pub struct GroupConsumer {
     shared: Arc<Shared>,
+    /// The task that takes part in the group protocol.
     task: AbortHandle,
     /// Whether the last call for records has returned some.
     last_call_had_records: bool,
-    /// The offset after those records, until the application has finished or committed all of them.
+    /// The offset after the last returned records; `None` once they are all finished, committed or requeued.
     unfinished_end_offset: Option<Offset>,
 }
 
@@ -95,6 +97,7 @@ struct PollGuard<'a>(&'a Shared);
 
 impl PollGuard<'_> {
     fn begin(shared: &Shared) -> PollGuard<'_> {
+        // Without this time, the member has no eviction deadline.
         shared.state().last_polled_at = None;
         PollGuard(shared)
     }
@@ -137,6 +140,7 @@ impl GroupConsumer {
     ) -> Result<GroupConsumer, GroupFailure> {
         let positions = GroupPositions::new(partitions, group, topic);
         positions.manager.refresh().await?;
+        // This fails if the topic does not exist.
         positions.manager.partitions(&positions.topic)?;
         positions.unprefixed_client().require_store().await?;
         if options.settings.begins_at_end {
@@ -190,44 +194,22 @@ impl GroupConsumer {
         self.receive(AtEnd::Return).await
     }
 
+    /// Finishes the previous records, and waits for the next ones. Returns `None` only with [`AtEnd::Return`].
     async fn receive(&mut self, at_end: AtEnd) -> Result<Option<GroupRecords>, GroupFailure> {
         self.shared.check_open().await?;
         if let Some(Member { group, .. }) = &mut self.shared.state().member {
             // After a partial finish or commit, the remaining records are delivered again.
-            let had_work = group.has_work();
+            let had_unfinished_records = group.has_work();
             group.put_back();
-            let has_put_back = had_work && !group.has_work();
-            if has_put_back {
+            let are_requeued = had_unfinished_records && !group.has_work();
+            if are_requeued {
                 self.unfinished_end_offset = None;
             }
         }
         self.finish();
         let _poll_guard = PollGuard::begin(&self.shared);
         self.shared.task_wakeup.notify_one();
-        let next_records = self.shared.wait_for(|state| {
-            if self.shared.positions.manager.client().has_reached(Stage::Draining) {
-                return Some(Err(ClientError::Closed.into()));
-            }
-            if let Some(failure) = state.unreported_failure.take() {
-                return Some(Err(failure));
-            }
-            let group = state.group()?;
-            let records = group.take_at_most(self.shared.options.records_max);
-            if records.is_none() {
-                let must_wait = at_end == AtEnd::Wait || !group.is_at_end();
-                if must_wait {
-                    return None;
-                }
-            }
-            state.has_lost_progress = false;
-            if let Some(GroupRecords { position, .. }) = &records {
-                let partition = position.partition().number;
-                state.lags.record_delivered(partition, position.offset());
-                state.delivered_positions.insert(partition, position.clone());
-            }
-            Some(Ok(records))
-        });
-        let records = next_records.await?;
+        let records = self.shared.wait_for(|state| poll_records(&self.shared, state, at_end)).await?;
         self.last_call_had_records = records.is_some();
         self.unfinished_end_offset = records.as_ref().map(|batch| batch.position.offset());
         Ok(records)
@@ -325,6 +307,7 @@ impl GroupConsumer {
         self.commit_up_to(Some(offset), changes).await
     }
 
+    /// Commits the last returned records before `offset`, or all of them if that is `None`.
     async fn commit_up_to(
         &mut self,
         offset: Option<Offset>,
@@ -339,28 +322,31 @@ impl GroupConsumer {
         let last_call_had_records = self.last_call_had_records;
         shared.check_open().await?;
         let namespace = &shared.positions.manager.client().namespace;
-        let mut prefixed_changes = Some(namespace.transaction(changes));
+        let mut prefixed_changes = namespace.transaction(changes);
         let commit_start = shared.wait_for(|state| {
-            let Some(Member { group, .. }) = &mut state.member else { return Some(Err(GroupFailure::Lost)) };
+            let Some(Member { group, .. }) = &mut state.member else {
+                return Poll::Ready(Err(GroupFailure::Lost));
+            };
             // A commit whose call was cancelled may still be in progress.
             if group.is_committing() {
-                return None;
+                return Poll::Pending;
             }
+            // The group no longer has unfinished records once the member has lost their partition.
             let has_lost_records = group.has_work() != last_call_had_records;
             if has_lost_records {
-                return Some(Err(GroupFailure::Lost));
+                return Poll::Ready(Err(GroupFailure::Lost));
             }
             state.commit_result = None;
-            let changes = prefixed_changes.take()?;
+            let changes = core::mem::take(&mut prefixed_changes);
             match offset {
                 Some(offset) => group.commit_before(shared.now(), offset, changes),
                 None => group.handle(shared.now(), GroupInput::Commit(changes)),
             }
             shared.task_wakeup.notify_one();
-            Some(Ok(()))
+            Poll::Ready(Ok(()))
         });
         commit_start.await?;
-        let transacted = shared.wait_for(|state| state.commit_result.take()).await?;
+        let transacted = shared.wait_for(|state| take_if_set(&mut state.commit_result)).await?;
         let covers_all_records = match (offset, self.unfinished_end_offset) {
             (Some(offset), Some(end)) => end <= offset,
             _ => true,
@@ -393,6 +379,7 @@ impl GroupConsumer {
     ///
     /// Fails if processed records could not be committed. The next owners then receive the uncommitted records again.
     pub async fn close(self) -> Result<(), GroupFailure> {
+        // An error if an earlier session has ended with processed records that it had not committed.
         let earlier_sessions_result = {
             let mut state = self.shared.state();
             let is_closed = self.shared.positions.manager.client().has_reached(Stage::Draining);
@@ -405,9 +392,45 @@ impl GroupConsumer {
             self.shared.handle_input(&mut state, GroupInput::Leave);
             earlier_sessions_result
         };
-        self.shared.wait_for(|state| state.close_result.take()).await?;
+        self.shared.wait_for(|state| take_if_set(&mut state.close_result)).await?;
         earlier_sessions_result
     }
+}
+
+/// Takes the next records for the application, or a failure that it has to see.
+///
+/// The records are `None` if the member is at the end of all of its partitions, and `at_end` says to return then.
+fn poll_records(
+    shared: &Shared,
+    state: &mut State,
+    at_end: AtEnd,
+) -> Poll<Result<Option<GroupRecords>, GroupFailure>> {
+    if shared.positions.manager.client().has_reached(Stage::Draining) {
+        return Poll::Ready(Err(ClientError::Closed.into()));
+    }
+    if let Some(failure) = state.unreported_failure.take() {
+        return Poll::Ready(Err(failure));
+    }
+    let Some(group) = state.group() else { return Poll::Pending };
+    let records = group.take_at_most(shared.options.records_max);
+    if records.is_none() {
+        let must_wait = at_end == AtEnd::Wait || !group.is_at_end();
+        if must_wait {
+            return Poll::Pending;
+        }
+    }
+    state.has_lost_progress = false;
+    if let Some(GroupRecords { position, .. }) = &records {
+        let partition = position.partition().number;
+        state.lags.record_delivered(partition, position.offset());
+        state.delivered_positions.insert(partition, position.clone());
+    }
+    Poll::Ready(Ok(records))
+}
+
+/// Takes a result that the member's task sets.
+fn take_if_set<T>(result: &mut Option<T>) -> Poll<T> {
+    result.take().map_or(Poll::Pending, Poll::Ready)
 }
 
 impl Drop for GroupConsumer {

@@ -39,6 +39,7 @@ impl PartitionReader {
     pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
         let supplied_position = self.look_up_position().await;
         let delivered_position = self.shared.state().delivered_positions.get(&self.number).cloned();
+        // This member may have delivered records beyond the committed position in an earlier session.
         if supplied_position.is_none()
             && let Some(delivered_position) = delivered_position
             && committed_position
@@ -48,13 +49,14 @@ impl PartitionReader {
             self.check_delivered_records(delivered_position).await;
         }
         let mut consumer = self.new_consumer(supplied_position.or(committed_position));
-        // The first read after records does not wait, so that the member learns at once that it is at the end.
+        // Time for which the leader may wait for new records. It is zero at first and after a read that had records, so that the
+        // member learns at once when it is at the end of the partition.
         let mut fetch_wait = Duration::ZERO;
         loop {
-            // A read that should not wait may still have to, for memory.
             let first_offset = consumer.position().map(RecordPosition::offset);
             let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
+                // Even a read that does not wait for records can wait long for memory.
                 if fetch_wait.is_zero() {
                     self.track_lag_during(first_offset, read).await
                 } else {
@@ -75,6 +77,7 @@ impl PartitionReader {
             let has_records = !records.is_empty();
             let position = match consumer.position() {
                 Some(position) if consumer.is_checked() => position,
+                // The position is not validated yet, so there is nothing to report.
                 Some(_) | None => {
                     fetch_wait = RETRY_DELAY;
                     continue;
@@ -106,7 +109,8 @@ impl PartitionReader {
                 // This future is large, and a member can have thousands of readers.
                 let offsets = Box::pin(async { self.new_consumer(None).offsets().await });
                 if let Ok(Ok(log_offsets)) = timeout(RETRY_DELAY, offsets).await {
-                    let first_offset = first_offset.unwrap_or_default().max(log_offsets.start);
+                    let first_offset =
+                        first_offset.map_or(log_offsets.start, |offset| offset.max(log_offsets.start));
                     self.shared.state().lags.record_end(
                         self.number,
                         first_offset,
@@ -141,7 +145,7 @@ impl PartitionReader {
         }
     }
 
-    /// Returns the position that the application supplies, if it does.
+    /// Returns the position from the application's lookup callback, if it has one. Failures are reported and retried.
     async fn look_up_position(&self) -> Option<RecordPosition> {
         let lookup = Arc::clone(self.shared.options.lookup.as_ref()?);
         let number = self.number;

@@ -1,5 +1,6 @@
 //! The state of a group member that the application and its tasks share.
 
+use core::task::Poll;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
@@ -36,8 +37,9 @@ pub(super) struct State {
     pub(super) unreported_failure: Option<GroupFailure>,
     /// Result of the last commit, or the reason why the session ended before it.
     pub(super) commit_result: Option<Result<Transacted, GroupFailure>>,
+    /// Whether the application has called `close`.
     pub(super) is_closing: bool,
-    /// Result of leaving the group.
+    /// Result of leaving the group; `None` until the task has ended.
     pub(super) close_result: Option<Result<(), GroupFailure>>,
     /// Time at which the last call for records has ended; `None` during a call.
     pub(super) last_polled_at: Option<Instant>,
@@ -84,7 +86,9 @@ impl Shared {
 
     /// Returns the time at which the member is evicted, unless the application calls for records.
     pub(super) fn eviction_deadline(&self, state: &State) -> Option<Instant> {
-        Some(state.last_polled_at? + self.options.poll_interval_max?)
+        let last_polled_at = state.last_polled_at?;
+        let poll_interval_max = self.options.poll_interval_max?;
+        Some(last_polled_at + poll_interval_max)
     }
 
     pub(super) fn handle_input(&self, state: &mut State, input: GroupInput) {
@@ -105,13 +109,13 @@ impl Shared {
         self.application_wakeup.notify_one();
     }
 
-    /// Waits until `try_take` returns a value. It is called whenever the application is woken.
-    pub(super) async fn wait_for<T>(&self, mut try_take: impl FnMut(&mut State) -> Option<T>) -> T {
+    /// Waits until `poll_state` is ready. It is called at once, and then whenever the application is woken.
+    pub(super) async fn wait_for<T>(&self, mut poll_state: impl FnMut(&mut State) -> Poll<T>) -> T {
         loop {
-            let value = try_take(&mut self.state());
-            match value {
-                Some(value) => return value,
-                None => self.application_wakeup.notified().await,
+            let readiness = poll_state(&mut self.state());
+            match readiness {
+                Poll::Ready(value) => return value,
+                Poll::Pending => self.application_wakeup.notified().await,
             }
         }
     }

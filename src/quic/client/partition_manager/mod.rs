@@ -35,8 +35,8 @@ use crate::client::{ClientError, PartitionError};
 use crate::partition::controller::{Explanation, schedule};
 use crate::partition::hash::partition_of;
 use crate::partition::metadata::{
-    ActivePlan, Command, Metadata, NodeState, Outcome, PLAN_PART, PlanId, PlanPart, Recovery, Refusal, Topic,
-    TopicSpec,
+    ActivePlan, Command, Metadata, NodeRecord, NodeState, Outcome, PLAN_PART, PlanId, PlanPart, Recovery,
+    Refusal, Topic, TopicSpec,
 };
 use crate::partition::planner::steps::{self, Schedule};
 use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
@@ -153,7 +153,7 @@ pub struct Route {
     pub epoch: LeaderEpoch,
 }
 
-/// Describes the settings in which a topic differs from the wanted one.
+/// Describes the settings in which a topic differs from the requested ones. The text is empty if there are none.
 fn describe_differences(topic: &Topic, requested: &TopicSpec, partition_count: u32) -> String {
     let spec = &topic.spec;
     let mut differences = Vec::new();
@@ -234,15 +234,17 @@ pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
     local_copy: Arc<RwLock<MetadataCopy>>,
-    /// Log index that the copy corresponds to.
+    /// Log index that `local_copy` corresponds to.
     applied_index: Signal<LogIndex>,
     events: Arc<Events<MetadataEvent>>,
     follower_task: JoinHandle<()>,
     /// A clone of the follower in `follower_task`, through which a refresh updates the copy.
     follower: MetadataFollower,
-    /// Time at which the last successful refresh began.
+    /// Time at which the last successful refresh began; `None` before the first. A refresh in progress holds the lock.
     last_refresh_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Batches the requests of all producers and consumers into one *exchange* for each node and direction.
     exchanges: Exchanges,
+    /// The memory for records that consumers have read, and that the application has not taken yet.
     budget: Budget,
     /// The decoders of opaque batches, by format.
     decoders: RwLock<SortedMap<u8, Arc<Decoder>>>,
@@ -317,7 +319,8 @@ impl PartitionManager {
     /// [`ClientError::Unknown`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, PartitionError> {
         let replicas = topic.replicas.unwrap_or(self.settings.replication_factor);
-        let default_min_in_sync = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1);
+        let majority = replicas / 2 + 1;
+        let default_min_in_sync = self.settings.min_in_sync.unwrap_or(majority);
         if topic.min_in_sync.is_none() && default_min_in_sync > replicas {
             tracing::warn!(
                 "topic {:?} has only {replicas} replicas, so its `min_in_sync` is not {default_min_in_sync}",
@@ -328,19 +331,22 @@ impl PartitionManager {
         let NewTopic { name, partitions: partition_count, recovery, retention, .. } = topic;
         let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention };
         let plan_command = |metadata: &Metadata| {
-            let assignments = planning::assign(metadata, &spec.name, (0, partition_count), replicas)?;
+            let first_partition = 0;
+            let assignments =
+                planning::assign(metadata, &spec.name, (first_partition, partition_count), replicas)?;
             Ok(Command::CreateTopic { spec: spec.clone(), assignments })
         };
         let client = self.client.begin_operation().await?;
         let mut creation_result = self.propose_planned(&client, plan_command).await;
         if matches!(creation_result, Err(PartitionError::Assign(_))) {
+            // The local copy may lack nodes that have just become active.
             self.refresh().await?;
             creation_result = self.propose_planned(&client, plan_command).await;
         }
         let outcome = match creation_result {
             // The topic may exist already, even if there are too few active nodes for a new one.
             Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
-                return self.compare_with_existing(&spec, partition_count).unwrap_or(Err(error));
+                return self.find_identical_topic(&spec, partition_count)?.ok_or(error);
             }
             result => result?,
         };
@@ -443,8 +449,11 @@ impl PartitionManager {
     #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let client = self.begin_change_and_refresh().await?;
-        let changes: Vec<Change> = self.plan(Vec::new())?.changes;
+        let hypothetical_nodes = Vec::new();
+        let changes: Vec<Change> = self.plan(hypothetical_nodes)?.changes;
+        // A plan is submitted in parts. The answer to the first part assigns the ID that the others name.
         let mut plan_id = None;
+        // The simulator can override the number of changes in a part.
         let part_length = Knob::PlanPart.or(PLAN_PART);
         for (part_index, part_changes) in changes.chunks(part_length).enumerate() {
             let first_index = part_index * part_length;
@@ -487,20 +496,19 @@ impl PartitionManager {
     /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
         let client = self.begin_change_and_refresh().await?;
+        // The version of a node's record is the log index of its last change.
+        let current_version =
+            || self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
         for _ in 0..ATTEMPTS_MAX {
-            let record_version =
-                self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
-            let record_version = record_version.ok_or(PartitionError::NodeUnknown(node))?;
-            match self
-                .propose(&client, Command::SetDraining { node, seen: record_version, is_draining })
-                .await
-            {
+            let version = current_version().ok_or(PartitionError::NodeUnknown(node))?;
+            let command = Command::SetDraining { node, seen: version, is_draining };
+            match self.propose(&client, command).await {
+                // The record has changed meanwhile, so retry with its new version.
                 Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
                 result => return result.map(|_| ()),
             }
         }
-        let current = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
-        Err(Refusal::NodeRecordStale { node, current: current.unwrap_or_default() }.into())
+        Err(Refusal::NodeRecordStale { node, current: current_version().unwrap_or_default() }.into())
     }
 
     /// Calls `read` with the local copy of the metadata, and returns its result.
@@ -582,7 +590,7 @@ impl PartitionManager {
         let mut ring = HashRing::new(cluster_virtual_nodes.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active_nodes = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
-            let ring_node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {
+            let ring_node = |(id, record): (NodeId, &NodeRecord)| RingNode {
                 weight: record.weight,
                 rack: record.rack.clone(),
                 ..RingNode::new(&id.to_string())
@@ -676,7 +684,7 @@ impl PartitionManager {
         self.with_metadata(Metadata::feature_level) >= EXCHANGES
     }
 
-    /// Returns whether the cluster has the feature level at which batches fence earlier ones.
+    /// Returns whether the cluster has the feature level at which a producer's batch fences its earlier ones.
     pub(super) fn supports_batch_fencing(&self) -> bool {
         self.with_metadata(Metadata::feature_level) >= FENCING
     }
@@ -718,9 +726,11 @@ impl PartitionManager {
 
     /// Refreshes the local copy, unless another refresh has begun after `called_at` and succeeded.
     async fn refresh_since(&self, called_at: Instant) -> Result<(), ClientError> {
-        let last_refresh_at = timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await;
-        let mut last_refresh_at =
-            last_refresh_at.map_err(|_| ClientError::Unavailable(NO_METADATA_REASON.to_owned()))?;
+        let Ok(mut last_refresh_at) =
+            timeout(self.client.request_timeout(), self.last_refresh_at.lock()).await
+        else {
+            return Err(ClientError::Unavailable(NO_METADATA_REASON.to_owned()));
+        };
         let is_refreshed = last_refresh_at.is_some_and(|began_at| began_at > called_at);
         if !is_refreshed {
             let began_at = Instant::now();
@@ -731,7 +741,7 @@ impl PartitionManager {
         Ok(())
     }
 
-    /// Admits a change, and refreshes the copy on which it is based. Returns the client that sends it.
+    /// Registers a change so that a shutdown waits for it, and refreshes the local copy. Returns the client that sends the change.
     ///
     /// Refreshing only after a refusal would not do: a refusal cannot tell a stale copy from a command that was sent twice.
     async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {
@@ -740,20 +750,20 @@ impl PartitionManager {
         Ok(client)
     }
 
-    /// Compares the existing topic of this name, if there is one, with the wanted configuration.
-    fn compare_with_existing(
+    /// Returns the ID of the topic with the name in `spec`, or `None` if there is none. Fails if its settings differ.
+    fn find_identical_topic(
         &self,
         spec: &TopicSpec,
         partition_count: u32,
-    ) -> Option<Result<TopicId, PartitionError>> {
+    ) -> Result<Option<TopicId>, PartitionError> {
         self.with_metadata(|metadata| {
-            let (id, topic) = metadata.topic_named(&spec.name)?;
+            let Some((id, topic)) = metadata.topic_named(&spec.name) else { return Ok(None) };
             let difference = describe_differences(topic, spec, partition_count);
-            Some(if difference.is_empty() {
-                Ok(id)
+            if difference.is_empty() {
+                Ok(Some(id))
             } else {
                 Err(PartitionError::TopicDiffers { topic: spec.name.clone(), difference })
-            })
+            }
         })
     }
 
@@ -765,10 +775,10 @@ impl PartitionManager {
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
         let copy_caught_up =
             self.applied_index.wait_for(|applied_index| (applied_index >= command_index).then_some(()));
-        // After a timeout the copy is only behind. The command itself has been executed.
+        // A timeout is no error: the command has been executed, and only the local copy lags.
         let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
         match result.answer {
-            // An earlier attempt of this very command can cause these refusals, which only a current copy shows.
+            // An earlier attempt of this very command can cause these refusals. The caller needs a current copy to tell.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
                 if self.applied_index.get() < command_index =>
             {

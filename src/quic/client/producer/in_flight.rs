@@ -18,8 +18,9 @@ pub(super) struct InFlightBatch {
     pub(super) request: LeaderRequest,
     /// `None` unless the producer is idempotent.
     pub(super) producer_slot: Option<ProducerSlot>,
+    /// Size of the batch when it was first sent.
     pub(super) bytes: usize,
-    /// The senders of the records that have no outcome yet, with their deadlines. Those records end the batch.
+    /// The senders of the batch's last records, which have no outcome yet, each with its deadline.
     callers: VecDeque<(Instant, Caller)>,
     /// Number of the records at the start of the batch that have expired, and whose senders have their result.
     expired_count: u64,
@@ -66,6 +67,7 @@ impl InFlightBatch {
             (None, None) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
         };
         notify_callers(self.callers.drain(..newly_expired), self.expired_count, &result);
+        // Trimming has removed all expired records from the batch.
         self.expired_count = if is_trimmed { 0 } else { self.expired_count + to_u64(newly_expired) };
         let is_empty = is_trimmed && kept_count == 0;
         !is_empty

@@ -100,6 +100,7 @@ pub struct Producer {
     topic: String,
     settings: ProducerSettings,
     queues: Mutex<Queues>,
+    /// Makes the writers of all partitions send their partial batches together.
     rounds: Arc<Rounds>,
     /// Held by a record that waits for the metadata, until it is queued. The lock is fair, so no later record overtakes it.
     metadata_lock: RwLock<()>,
@@ -115,7 +116,7 @@ struct Queues {
 
 struct PartitionQueue {
     sender: mpsc::Sender<Queued>,
-    /// Whether the writer finds that the partition takes no records.
+    /// Set by the writer while its attempts fail. Records without a key then avoid the partition.
     is_failing: Arc<AtomicBool>,
 }
 
@@ -183,6 +184,7 @@ impl Producer {
         self.write(Some(partition), Content::Batch(batch)).await
     }
 
+    /// Queues a record or batch, and waits for its outcome. Without a `requested_partition`, its key or round-robin decides.
     async fn write(
         &self,
         requested_partition: Option<u32>,
@@ -192,6 +194,7 @@ impl Producer {
         let _write = client.begin_write().await.map_err(PartitionError::from)?;
         let (result_sender, mut result_receiver) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
+        // The fast path takes no lock, but must not overtake a record that waits for the metadata.
         let has_earlier_waiter = self.metadata_lock.try_read().is_err();
         let (partition, metadata_guard) = if !has_earlier_waiter
             && let Ok(partition) = self.select_partition(requested_partition, &content)
@@ -253,7 +256,9 @@ impl Producer {
         }
     }
 
-    /// Selects the partition after all earlier records are queued, and refreshes the metadata before it reports a miss.
+    /// Selects the partition after all earlier records are queued. If that fails, it refreshes the metadata and tries again.
+    ///
+    /// Also returns the guard of `metadata_lock`, which the caller holds until the record is queued.
     async fn select_partition_in_order(
         &self,
         partition: Option<u32>,
@@ -276,7 +281,7 @@ impl Producer {
         }
     }
 
-    /// Returns the next partition that accepts records, or simply the next one if none does.
+    /// Advances the round-robin to the next partition that accepts records, or simply to the next one if none does.
     fn next_round_robin(&self) -> Result<u32, PartitionError> {
         let partition_count = self.manager.partitions(&self.topic)?.max(1);
         let mut queues = lock(&self.queues);

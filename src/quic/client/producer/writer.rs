@@ -47,11 +47,14 @@ const LINGER_MIN: Duration = Duration::from_secs(1);
 pub(super) struct Writer {
     target: TargetPartition,
     settings: ProducerSettings,
+    /// Makes this writer send its partial batches together with those of the other partitions.
     rounds: Arc<Rounds>,
+    /// The producer IDs and sequence numbers by which the leader drops duplicates.
     producer_state: ProducerState,
     /// Records for the next batch. Their senders can still time out.
     open_batch: VecDeque<Queued>,
     open_batch_bytes: usize,
+    /// The batches that were sent and have no reported result, oldest first.
     in_flight: VecDeque<InFlightBatch>,
     /// Limits the bytes in flight.
     window: Window,
@@ -87,22 +90,23 @@ impl Writer {
         Arc::clone(&self.is_failing)
     }
 
-    /// Writes the records of a queue until the producer is dropped. A batch that is sent with `None` waits for no round.
+    /// Writes the records of a queue until the producer is dropped.
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued>) {
         loop {
             self.fill_open_batch(&mut queue);
-            let accepts_records = self.in_flight.is_empty() || self.can_pipeline();
-            let expires_at = self.in_flight.iter().filter_map(InFlightBatch::expires_at).min();
-            let linger_deadline = if accepts_records { self.linger_deadline() } else { None };
-            if accepts_records && self.is_open_batch_full() {
-                self.send_batch(None);
+            let can_send_batch = self.in_flight.is_empty() || self.can_pipeline();
+            let first_expiry_at = self.in_flight.iter().filter_map(InFlightBatch::expires_at).min();
+            let linger_deadline = if can_send_batch { self.linger_deadline() } else { None };
+            if can_send_batch && self.is_open_batch_full() {
+                self.send_batch_now();
             } else if let Some(oldest) = self.in_flight.front_mut() {
+                let read_timeout = None;
                 tokio::select! {
                     biased;
-                    _ = oldest.request.advance(&self.target, None) => self.on_progress(),
-                    () = async { sleep_until(expires_at.unwrap_or_else(Instant::now)).await }, if expires_at.is_some() => self.expire_records(),
-                    Some(queued) = queue.recv(), if accepts_records => self.push(queued),
-                    () = async { sleep_until(linger_deadline.unwrap_or_else(Instant::now)).await }, if linger_deadline.is_some() => self.send_batch(None),
+                    _ = oldest.request.advance(&self.target, read_timeout) => self.on_progress(),
+                    () = sleep_until_or_forever(first_expiry_at) => self.expire_records(),
+                    Some(queued) = queue.recv(), if can_send_batch => self.push(queued),
+                    () = sleep_until_or_forever(linger_deadline) => self.send_batch_now(),
                 }
             } else if self.open_batch.is_empty() {
                 let next_record = tokio::select! {
@@ -120,7 +124,9 @@ impl Writer {
         }
     }
 
-    /// Waits until the partition accepts records again. Below the feature level of that request, the next record finds out.
+    /// Sends dry runs until the partition accepts records again or the probe times out, and updates `is_failing`.
+    ///
+    /// If the cluster does not support dry runs, this clears the flag, so that the next record tests the partition.
     async fn wait_until_accepting(&self) {
         if !self.target.manager.supports_batch_fencing() {
             self.is_failing.store(false, Ordering::Relaxed);
@@ -172,6 +178,7 @@ impl Writer {
     fn linger_deadline(&self) -> Option<Instant> {
         let ProducerSettings { timeout, patience, .. } = self.settings;
         let oldest_record = self.open_batch.front()?;
+        // A record's deadline is the time at which it was queued, plus `timeout` and `patience`.
         let queued_at = oldest_record.deadline.checked_sub(timeout + patience)?;
         Some(queued_at + LINGER_MIN.max(timeout / 4))
     }
@@ -210,6 +217,11 @@ impl Writer {
             }
         }
         batch
+    }
+
+    /// Sends the next batch without waiting for a round.
+    fn send_batch_now(&mut self) {
+        self.send_batch(None);
     }
 
     /// Sends the next batch, as part of a round if there is one.
@@ -265,7 +277,7 @@ impl Writer {
         self.in_flight.push_back(InFlightBatch::new(request, producer_slot, bytes, callers, round));
     }
 
-    /// Continues after an event of the oldest batch. If that has ended, reports its result to its senders.
+    /// Handles an event of the oldest batch in flight. If the batch has ended, reports its result to its senders.
     fn on_progress(&mut self) {
         let Some(mut ended_batch) = self.in_flight.pop_front_if(|oldest| oldest.request.result().is_some())
         else {
@@ -281,7 +293,7 @@ impl Writer {
             self.producer_state.end(producer_slot, &result, record_count);
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
-        // The batches behind a failed one have failed, too, and so would those that are sent after them.
+        // The leader appends a batch only after its predecessor. So one failed attempt fails all later batches in the pipeline.
         if has_failed {
             self.is_pipelining = false;
         }
@@ -315,6 +327,13 @@ impl Writer {
             }
             has_records
         });
+    }
+}
+
+async fn sleep_until_or_forever(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => core::future::pending().await,
     }
 }
 
