@@ -137,13 +137,15 @@ impl From<OnlineFailure> for Failure {
 impl Options {
     async fn save(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
         let Some(config_path) = self.data_dir.config() else {
+            // `--data-dir` was given.
             return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
         };
         if let Some(node_file) = self.stopped_node(config_path)? {
             match self.back_up_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Failed(failure)) => return Err(failure),
-                // Standard output cannot be rewound, and only a host without an operator certificate falls back to its node.
+                // An incomplete backup falls back to the stopped node only if it went to a file, because standard output
+                // cannot be rewound, and only on a host without an operator certificate.
                 Err(OnlineFailure::Incomplete(failure))
                     if out_path.is_none() || !self.uses_node_certificate(config_path) =>
                 {
@@ -155,7 +157,7 @@ impl Options {
                     eprintln!("warning: cannot back up the cluster over the network: {reason}");
                     return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
                 }
-                // The node has started meanwhile.
+                // The node has started meanwhile, so try the network again, this time including that node.
                 Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
@@ -185,7 +187,7 @@ impl Options {
         }
         let client = self.client(&other_addresses).map_err(OnlineFailure::Unavailable)?;
         let time_limit = QUORUM_TIMEOUT.min(self.timeout);
-        // This read is linearizable, so only a leader with a quorum answers it.
+        // Reading the metadata is linearizable, so it succeeds only if a leader has a quorum.
         let reason = match timeout(time_limit, client.metadata()).await {
             // Scripts on a host without an operator certificate rely on getting the records of its node.
             Ok(Ok((_, metadata)))
@@ -242,6 +244,7 @@ impl Options {
     /// Opens a client for the `addresses_override`, or for those of the configuration file if there are none.
     fn client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
         let config_path = self.data_dir.config().unwrap_or(Path::new(file::default()));
+        // The path of the operator's certificate and key, without the extension.
         let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config_path));
         let client_file = match self.operator.as_deref() {
             Some(path) if ClientFile::is_at(path) => Some(path),
@@ -250,10 +253,9 @@ impl Options {
         };
         if let Some(path) = client_file {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
-            let client = self.open_client(
-                CredentialFiles::single(path),
-                if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() },
-            )?;
+            let addresses =
+                if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() };
+            let client = self.open_client(CredentialFiles::single(path), addresses)?;
             if let Some(lineage) = lineage {
                 client.expect_lineage(lineage);
             }
@@ -275,10 +277,10 @@ impl Options {
         let node_file = file::read(config_path)?;
         let tls = &node_file.runnable.tls;
         let files = if uses_node_certificate { tls.files() } else { file::credential_files(&key_stem, tls) };
-        let client = self.open_client(
-            files,
-            if addresses_override.is_empty() { node_file.addresses() } else { addresses_override.to_vec() },
-        )?;
+        let addresses =
+            if addresses_override.is_empty() { node_file.addresses() } else { addresses_override.to_vec() };
+        let client = self.open_client(files, addresses)?;
+        // Makes the client refuse other lineages, and dial the node of this host where it listens.
         node_file.direct(&client);
         Ok(client)
     }
@@ -296,17 +298,22 @@ impl Options {
         let on_gap = self.on_gap();
         let (path, owner) = self.data_dir.path_and_owner()?;
         let mut storage = open(&path, &owner)?;
+        // Only a state on disk needs the state machine, which only the binary of the application has.
+        let state_machine = None;
         let backup_result = match out_path {
             Some(path) => BackupFile::create(path).and_then(|mut file| {
-                let report = back_up_with(&mut storage, None, &owner, on_gap, &mut file)?;
+                let report = back_up_with(&mut storage, state_machine, &owner, on_gap, &mut file)?;
                 file.finish()?;
                 Ok(report)
             }),
-            None => back_up_with(&mut storage, None, &owner, on_gap, &mut BufWriter::new(io::stdout())),
+            None => {
+                back_up_with(&mut storage, state_machine, &owner, on_gap, &mut BufWriter::new(io::stdout()))
+            }
         };
         backup_result.map_err(|error| self.failure_with_path(error))
     }
 
+    /// Converts an error, and adds the path of the output to an I/O error.
     fn failure_with_path(&self, error: BackupError) -> Failure {
         let is_io_error = matches!(error, BackupError::Io(_));
         if is_io_error { Failure(format!("{}: {error}", self.out.display())) } else { error.into() }
@@ -348,7 +355,7 @@ fn is_stopped(node_file: &NodeFile) -> bool {
     data_dir.exists() && !matches!(SystemFolder::look(data_dir), Err(StorageError::InUse { .. }))
 }
 
-/// The standard output. Once a backup has begun on it, no other can take its place.
+/// Standard output, with a flag for the first write. After that write, the command cannot fall back to another backup.
 struct TrackedStdout {
     out: tokio::io::Stdout,
     has_begun: bool,

@@ -17,7 +17,7 @@ use crate::output::Failure;
 use crate::plural::counted;
 use crate::waiting::with_wait_notice;
 
-/// Time after which the answer can only have come from another name server than the first.
+/// A DNS lookup that takes longer than this suggests that the first name server is down.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 
 /// Validate a configuration file and print the effective settings.
@@ -77,10 +77,13 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Warns of what `check` would find in a new directory. A port may be freed, and a DNS record created, before the node runs.
+/// Prints the problems that `check` would find for a node that has just been set up.
+///
+/// They are only warnings, because a port may be freed, or a DNS record created, before the node runs.
 pub async fn warn_of_problems(path: &Path) {
     let Ok(file) = NodeFile::read(path) else { return };
     let Ok(credentials) = file.runnable.tls.files().read() else { return };
+    // If DNS is slow, its findings are left out.
     let dns_findings = timeout(SLOW_LOOKUP, check_dns_names(&file, Duration::MAX)).await.unwrap_or_default();
     for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(dns_findings) {
         if let Err(problem) = result {
@@ -152,7 +155,7 @@ fn check_authority(directory: &Path, node_credentials: &Credentials) -> Result<(
     trust_result.map(drop).map_err(|error| error.to_string())
 }
 
-/// Replaces `[::]`, which a node also accepts on a host without IPv6.
+/// Replaces `[::]` with `0.0.0.0` on a host without IPv6, where a node accepts `[::]`, too.
 fn with_ipv4_fallback(address: SocketAddr) -> SocketAddr {
     let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
     if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
@@ -197,6 +200,7 @@ fn check_writable(path: &Path) -> Result<(), String> {
     if let Ok(entries) = std::fs::read_dir(path) {
         for entry in entries.flatten() {
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
+            // The marker of `init` and `join`, and the cache of member addresses, need not be writable.
             let is_exempt = ["enrolled", "members"].iter().any(|name| entry.file_name() == *name);
             if is_file && !is_exempt {
                 paths.push(entry.path());
@@ -226,23 +230,30 @@ async fn check_dns_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> 
     for (subject, lookup) in lookups {
         findings.push(Finding::new(subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
     }
-    let problem = if let Err(error) = file.own_address() {
-        error.to_string()
-    } else if let Err(problem) = check_address(&runnable.advertise_address) {
-        problem
-    } else if runnable.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
-        "other hosts cannot reach this node at a loopback address: use a name or an address of this host"
-            .to_owned()
-    } else if settings.bind_address.ip().is_loopback()
-        && !runnable.advertise_address.has_name()
-        && !runnable.advertise_address.is_local()
-    {
-        "the node listens only on a loopback address: change bind_address".to_owned()
-    } else {
-        return findings;
-    };
-    findings.push(Finding::new(advertised_subject, Err(problem)));
+    if let Err(problem) = check_advertise_address(file) {
+        findings.push(Finding::new(advertised_subject, Err(problem)));
+    }
     findings
+}
+
+/// Checks that the peers can reach the node at its advertised address, as far as the configuration tells.
+fn check_advertise_address(file: &NodeFile) -> Result<(), String> {
+    let settings = &file.settings;
+    let address = &file.runnable.advertise_address;
+    file.own_address().map_err(|error| error.to_string())?;
+    check_address(address)?;
+    let has_remote_peers = !settings.peers.iter().all(PeerName::is_local);
+    if address.is_local() && has_remote_peers {
+        return Err(
+            "other hosts cannot reach this node at a loopback address: use a name or an address of this host"
+                .to_owned(),
+        );
+    }
+    let is_remote_ip_address = !address.has_name() && !address.is_local();
+    if settings.bind_address.ip().is_loopback() && is_remote_ip_address {
+        return Err("the node listens only on a loopback address: change bind_address".to_owned());
+    }
+    Ok(())
 }
 
 /// Resolves a name, and checks that it has an address of a family on which the node listens.

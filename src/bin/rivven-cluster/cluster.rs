@@ -14,6 +14,7 @@ use rivven_cluster::quic::{
     Authority, Client, ClientConfig, Credentials, Environment, Identity, system_entropy,
 };
 use rivven_cluster::raft::SoftState;
+use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -26,6 +27,8 @@ use crate::output::Failure;
 pub const CLUSTER_NAME: &str = "demo";
 /// The ids of the nodes.
 const NODE_IDS: [u64; 3] = [1, 2, 3];
+/// The number of nodes.
+pub const NODE_COUNT: usize = NODE_IDS.len();
 /// Time limit for the first election, even under a profiler.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -33,6 +36,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct SoftStateChange {
     pub node: u64,
     pub soft_state: SoftState,
+    /// When this process read the event.
     pub at: Instant,
 }
 
@@ -40,14 +44,17 @@ pub struct SoftStateChange {
 pub struct Cluster {
     /// Path of the executable of the nodes.
     program: PathBuf,
-    /// Command line that precedes it, such as the command line of a profiler.
+    /// Command that precedes `program` on the command line, such as a profiler. It can be empty.
     wrapper: Vec<OsString>,
     directory: tempfile::TempDir,
+    /// The CA that signs the certificates of the nodes and clients.
     authority: Authority,
     peer_addresses: SortedMap<u64, PeerName>,
     /// Address of the leader, after [`Cluster::wait_for_leader`].
     leader: Option<PeerName>,
+    /// The latest process of each node, by node ID.
     processes: SortedMap<u64, Child>,
+    /// Cloned for each task that reads the output of a process.
     soft_state_sender: mpsc::UnboundedSender<SoftStateChange>,
     soft_states: mpsc::UnboundedReceiver<SoftStateChange>,
 }
@@ -64,12 +71,13 @@ impl Cluster {
         parent_dir: &Path,
         extra_config: &str,
     ) -> Result<Cluster, Failure> {
-        Cluster::start_under(Vec::new(), program, parent_dir, &|_| extra_config.to_owned()).await
+        let no_wrapper = Vec::new();
+        Cluster::start_under(no_wrapper, program, parent_dir, &|_| extra_config.to_owned()).await
     }
 
-    /// Starts nodes like [`Cluster::start_program`], through a command that runs them in its own process.
+    /// Starts nodes like [`Cluster::start_program`], through a `wrapper` command that runs each node in the wrapper's process.
     ///
-    /// `extra_config` gets the address of each node.
+    /// `extra_config` returns the text to append to the configuration of the node with the given address.
     pub async fn start_under(
         wrapper: Vec<OsString>,
         program: &Path,
@@ -157,9 +165,9 @@ impl Cluster {
     }
 
     async fn send_signal(&self, node: u64, signal: &str) -> Result<(), Failure> {
-        let process = self.processes.get(&node).and_then(Child::id);
-        let process = process.ok_or_else(|| Failure(format!("node {node} is not running")))?;
-        let kill_status = Command::new("kill").arg(signal).arg(process.to_string()).status().await?;
+        let process_id = self.processes.get(&node).and_then(Child::id);
+        let process_id = process_id.ok_or_else(|| Failure(format!("node {node} is not running")))?;
+        let kill_status = Command::new("kill").arg(signal).arg(process_id.to_string()).status().await?;
         if kill_status.success() {
             Ok(())
         } else {
@@ -236,7 +244,7 @@ impl Cluster {
     /// Opens a client that knows all nodes.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
         let mut addresses: Vec<PeerName> = self.peer_addresses.values().cloned().collect();
-        // The leader comes first.
+        // The leader comes first, because `false` sorts before `true`.
         addresses.sort_by_key(|address| Some(address) != self.leader.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
         Ok(Client::open(&environment, &self.credentials(caller)?, ClientConfig { addresses, timeout })?)
@@ -251,6 +259,7 @@ impl Cluster {
         self.directory.path().join(format!("node-{node}.yaml"))
     }
 
+    /// Returns the text of a node's configuration file. It ends inside the `raft` section.
     fn config(&self, node: u64) -> String {
         let peers: Vec<String> = self
             .peer_addresses
@@ -266,6 +275,11 @@ impl Cluster {
             peers.join(", ")
         )
     }
+}
+
+/// Returns the ID of a random node.
+pub fn random_node(rng: &mut Stream) -> u64 {
+    rng.between(NODE_IDS[0], NODE_IDS[NODE_COUNT - 1] + 1)
 }
 
 fn node_id(node: u64) -> Result<NodeId, Failure> {

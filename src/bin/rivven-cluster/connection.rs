@@ -44,7 +44,9 @@ pub struct ConnectionOptions {
 pub struct Cluster {
     pub addresses: Vec<PeerName>,
     pub credentials: Credentials,
+    /// The files from which `credentials` are reloaded.
     files: CredentialFiles,
+    /// The client refuses nodes of another lineage. `None` if no file records it.
     pub lineage: Option<Lineage>,
     /// The configuration of a node, unless the options name the file of a client.
     pub node: Option<NodeFile>,
@@ -59,7 +61,7 @@ impl Cluster {
             client.expect_lineage(lineage);
         }
         if let Some(node_file) = &self.node {
-            // Tells the client what the node's files know about its cluster.
+            // On the node's own host, the client then also dials the address on which the node listens.
             node_file.direct(&client);
         }
         Ok(client)
@@ -67,7 +69,8 @@ impl Cluster {
 }
 
 impl ConnectionOptions {
-    /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
+    /// Returns the options for an administrative command, which by default uses the operator certificate next to the
+    /// configuration file.
     pub fn as_operator(&self) -> ConnectionOptions {
         let mut connection = self.clone();
         if connection.operator.is_none() && !ClientFile::is_at(&self.config) {
@@ -140,12 +143,13 @@ impl ConnectionOptions {
         let client = cluster.open(&cluster.credentials, timeout)?;
         watch_quorum(&client, &cluster.addresses, timeout);
         let Cluster { credentials, files, node, .. } = cluster;
-        // Some commands run for months.
+        // Some commands run for months, so the client reloads its certificate when the files change.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         let Some(node_file) = node else { return Ok(client) };
         let background_client = client.clone();
         tokio::spawn(async move {
-            // The directory may be read-only, and the next command then starts from the file again.
+            // Caches the addresses of the members for the next command. That fails if the directory is read-only, and the
+            // next command then uses the addresses in the configuration file.
             if let Ok(members) = background_client.members_of_any_node().await {
                 let _ = node_file.remember_members(&members);
             }
@@ -179,7 +183,7 @@ impl ConnectionOptions {
     }
 }
 
-/// Checks the ID of a node.
+/// Converts a number from the command line to a node ID.
 pub fn id(node: u64) -> Result<NodeId, Failure> {
     NodeId::new(node).ok_or_else(|| Failure("0 is not a node id: use 1 or more".to_owned()))
 }

@@ -35,6 +35,7 @@ struct SetupOptions {
     rack: Option<String>,
 }
 
+/// Sets the rack and the Raft role of the node that `folder` sets up.
 fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
     let folder = match rack {
         Some(rack) => folder.with_rack(rack),
@@ -44,6 +45,7 @@ fn with_placement(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -
 }
 
 impl SetupOptions {
+    /// Opens the node's directory. If the node will run on this host, also checks that the host has the `--metrics` address.
     fn open(&self, is_learner: bool, will_run_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
         if will_run_here && let Some(address) = self.metrics {
             check::check_is_local(address)
@@ -165,9 +167,11 @@ pub async fn init(options: &InitOptions) -> Result<(), Failure> {
 pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let token = match &options.token_file {
         Some(path) => read_token(path)?,
+        // Clap requires `--token` if `--token-file` is absent.
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
-    let (folder, node_options) = options.target.open(options.learner, !options.no_verify)?;
+    let will_run_here = !options.no_verify;
+    let (folder, node_options) = options.target.open(options.learner, will_run_here)?;
     let configured_address = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
     let address = options
         .address
@@ -202,12 +206,18 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
 /// Says what a join has done besides setting up the node.
 fn describe(joined: &Joined) -> Vec<String> {
     match joined {
-        Joined::Admitted { is_inspected, replaces, silent_voters, kept: kept_paths, .. } => {
+        Joined::Admitted {
+            is_inspected: is_address_checked,
+            replaces,
+            silent_voters,
+            kept: kept_paths,
+            ..
+        } => {
             let replacement_note = match replaces {
                 Some(replaced_node) => Some(format!(
                     "It replaces node {replaced_node}, which is removed when this node has caught up."
                 )),
-                None if !*is_inspected => Some(
+                None if !*is_address_checked => Some(
                     "The member is older than 0.1.3, so it has not checked the address; see `member list`."
                         .to_owned(),
                 ),
@@ -235,7 +245,9 @@ fn describe(joined: &Joined) -> Vec<String> {
 }
 
 impl UnattendedOptions {
-    /// Waits until the node is not held and, with `--join`, until the file belongs to a node that can start.
+    /// Waits until there is no [`HOLD_FILE`] and, with `--join`, until the node is set up and can start.
+    ///
+    /// If the hold file appears during the join, the join is canceled, and repeated after that file is deleted.
     pub async fn prepare(&self, config_path: &Path) -> Result<(), Failure> {
         let hold_path = config_path.with_file_name(HOLD_FILE);
         loop {
@@ -251,7 +263,9 @@ impl UnattendedOptions {
         }
     }
 
+    /// Retries the join until the node with the configuration file at `path` is set up. Does nothing without `--join`.
     async fn join(&self, path: &Path) -> Result<(), Failure> {
+        // Clap requires both of these options with `--join`, and rejects them without it.
         let Some(token_file) = &self.token_file else { return Ok(()) };
         let Some(address) = &self.address else { return Ok(()) };
         let folder =
@@ -289,8 +303,11 @@ impl UnattendedOptions {
         if let Ok(file) = NodeFile::read(path) {
             self.warn_of_ignored_flags(&file, address);
         }
-        // Not an error: after `init`, the file may hold a token of the previous cluster until this node can create a new one.
-        if let Ok(Err(mismatch)) = read_token(token_file).map(|token| folder.check_token(&token)) {
+        // A mismatch is only a warning: after `init`, the token file may hold a token of the previous cluster until this
+        // node can create a new one.
+        if let Ok(token) = read_token(token_file)
+            && let Err(mismatch) = folder.check_token(&token)
+        {
             tracing::warn!(
                 "the node starts in its own cluster, and ignores {}: {mismatch}",
                 token_file.display()
@@ -350,6 +367,7 @@ fn read_token(path: &Path) -> Result<JoinToken, Failure> {
 
 /// Returns the local IP address that routes to a member, with that member's port. Sends no packet.
 fn local_address_towards(member: &PeerName) -> Option<PeerName> {
+    // Prefers IPv4, because `false` sorts first.
     let member = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
     let unspecified_ip: IpAddr =
         if member.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
@@ -358,6 +376,7 @@ fn local_address_towards(member: &PeerName) -> Option<PeerName> {
     SocketAddr::new(socket.local_addr().ok()?.ip(), member.port()).to_string().parse().ok()
 }
 
+/// Returns the shell command that starts the node.
 fn run_command(folder: &NodeFolder) -> String {
     if folder.file() == Path::new(file::default()) {
         return "rivven-cluster run".to_owned();

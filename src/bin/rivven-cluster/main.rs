@@ -147,11 +147,12 @@ enum Command {
 /// The `tracing` target of a node's events.
 const EVENTS_TARGET: &str = "rivven_cluster::driver::log";
 
-/// Returns the filter of `RUST_LOG`. A node writes its whole audit log unless that variable names it, or is `off`.
+/// Returns the log filter from `RUST_LOG`.
 ///
-/// Without the variable, it also logs the changes of the leader and the members, unless a terminal shows them already.
+/// `run` logs its whole audit log, unless the variable mentions the audit target or is `off`. Without the variable, `run`
+/// also logs the changes of the leader and the members, unless a terminal shows them already.
 fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
-    // The parser prints each directive that it does not understand.
+    // The parser prints each directive that it does not understand, so secrets are redacted first.
     let mut directives = redact(&std::env::var("RUST_LOG").unwrap_or_default());
     if matches!(command, Command::Run(_)) && directives.is_empty() && !io::stdout().is_terminal() {
         directives = format!("warn,{EVENTS_TARGET}=info");
@@ -209,7 +210,9 @@ fn main() -> ExitCode {
     let is_health = matches!(arguments.command, Command::Health(_));
     let result = start(arguments.command);
     let result = if is_health { result } else { result.map_err(waiting::with_advice) };
-    let code = result.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
+    // A command that has succeeded still fails if its output could not be written.
+    let result = result.and_then(|code| output::check().map(|()| code));
+    let code = result.unwrap_or_else(|failure| {
         // The exit code reports the failure even if nothing reads standard error.
         LOG.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
@@ -234,8 +237,8 @@ fn start(command: Command) -> Result<ExitCode, Failure> {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // `block_on` would compile a future of a concrete type three times.
-    let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(execute(command));
-    let result = runtime.block_on(command);
+    let execution: Pin<Box<dyn Future<Output = _>>> = Box::pin(execute(command));
+    let result = runtime.block_on(execution);
     // The remaining tasks may be blocked in a DNS lookup.
     runtime.shutdown_background();
     result

@@ -128,7 +128,8 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
         Action::List { connection, json } => return list(connection, *json).await,
         Action::Cancel { connection, node } => return cancel(connection, id(*node)?).await,
         Action::Add { connection, node, address, learner } => {
-            return add(connection, id(*node)?, address.parse()?, !learner).await;
+            let is_voter = !learner;
+            return add(connection, id(*node)?, address.parse()?, is_voter).await;
         }
         Action::Promote { connection, nodes, remove, confirmation } => {
             let promotions = steps_for(nodes, Step::Promote)?;
@@ -153,7 +154,7 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
 
 /// Opens a client, and returns the leader's view of the members.
 ///
-/// Without a leader, each of the requests of a change would wait for the whole timeout.
+/// Fails at once if no leader answers, because each later request would wait for the whole timeout.
 async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Members), Failure> {
     let client = connection.client()?;
     let members = client.members().await?;
@@ -163,13 +164,13 @@ async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Me
     Ok((client, members))
 }
 
-/// Returns whether the leader itself has answered. A follower can still name one that is gone.
+/// Returns whether the leader itself has answered. `members.leader` does not tell, because a follower may name a dead leader.
 fn is_from_leader(members: &Members) -> bool {
     // Only a leader knows the match indexes.
     members.members.iter().any(|member| member.matched.is_some())
 }
 
-/// Prints what the topics lose with the members that the steps remove.
+/// Prints and returns the data losses and outages that the removals among `steps` would cause.
 async fn warn_of_removals(
     client: &Client,
     members: &Members,
@@ -182,7 +183,7 @@ async fn warn_of_removals(
     let consequences = match client.metadata().await {
         Ok((_, metadata)) => Consequences::of(&leaving_nodes, members, &metadata),
         Err(error @ ClientError::Unavailable(_)) => return Err(error.into()),
-        // The change reports why this certificate is refused.
+        // If this certificate is refused, the membership change itself fails and reports why.
         Err(_) => Consequences::default(),
     };
     for warning in consequences.losses.iter().chain(&consequences.outages) {
@@ -300,6 +301,7 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the same kind of step for each of the nodes.
 fn steps_for(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
     nodes.iter().map(|node| Ok(step(id(*node)?))).collect()
 }
@@ -317,16 +319,16 @@ pub fn role(part: Part, is_leader: bool) -> &'static str {
 fn print_members(members: &Members) {
     println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
     for MemberStatus { node, part, address, matched, silent: last_heard } in &members.members {
-        let part = role(*part, members.leader == Some(*node));
+        let role_name = role(*part, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
-        // A leader starts at 0 for each member, until that member has answered.
+        // The match index of a member is 0 until it has answered this leader.
         let matched = match matched {
             Some(index) if index.value() > 0 => index.to_string(),
             Some(_) | None => "-".to_owned(),
         };
         let last_heard =
             last_heard.map_or("-".to_owned(), |last_heard| format!("{} ms ago", last_heard.as_millis()));
-        println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {last_heard:>14}");
+        println!("{node:>6}  {role_name:<9} {address:<24} {matched:>12} {last_heard:>14}");
     }
     if members.is_joint {
         println!("a joint membership change is in progress");

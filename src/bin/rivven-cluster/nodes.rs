@@ -94,14 +94,16 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
         }
         Action::Drain { connection, node } => {
             let (client, manager) = connection.as_operator().open_partition_manager().await?;
-            manager.set_draining(id(*node)?, true).await?;
+            let is_draining = true;
+            manager.set_draining(id(*node)?, is_draining).await?;
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
         Action::Features { connection, raise } => features(&connection.as_operator(), *raise).await?,
         Action::Undrain { connection, node } => {
             let (client, manager) = connection.as_operator().open_partition_manager().await?;
-            manager.set_draining(id(*node)?, false).await?;
+            let is_draining = false;
+            manager.set_draining(id(*node)?, is_draining).await?;
             println!("node {node} accepts replicas again");
             client.close();
         }
@@ -117,7 +119,7 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
     for (node, record) in metadata.nodes() {
         println!("node {node} supports level {}", record.features);
     }
-    // Without partitions, nodes report what they support only when it matters.
+    // Without partitions, the metadata need not list the levels of the nodes, so the target is the level of this binary.
     let has_partitions = connection.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
     let common_level = metadata.nodes().map(|(_, record)| record.features).min();
     let target_level = match common_level {

@@ -47,6 +47,7 @@ impl DataDirOptions {
         self.data_dir.is_none().then_some(&self.config)
     }
 
+    /// Returns the data directory, and the cluster and node that own it, from the options or else from the configuration file.
     pub fn path_and_owner(&self) -> Result<(PathBuf, Owner), Failure> {
         if let Some(path) = &self.data_dir
             && let Some(cluster) = &self.cluster
@@ -77,6 +78,7 @@ fn read_store(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> 
     Ok((storage.recover()?, storage.survey().map_err(with_advice)?))
 }
 
+/// Converts an error, and points to `salvage` if the store is damaged.
 fn with_advice(error: StorageError) -> Failure {
     let is_damaged = matches!(error, StorageError::Damaged { .. });
     if is_damaged { Failure(format!("{error}; `salvage` reads what is left")) } else { error.into() }
@@ -112,6 +114,7 @@ pub fn inspect(options: &InspectOptions) -> Result<(), Failure> {
     if options.json {
         print_json(&description)?;
     } else {
+        // `standing` is the formation state. The text output has a sentence in place of its debug form.
         description["standing"] = describe_formation(&durable.standing).into();
         print_fields(&description, "");
     }
@@ -133,8 +136,8 @@ fn describe(owner: &Owner, durable: &Durable, survey: &Survey) -> serde_json::Va
         })
     });
     let state = cluster_state.map(|cluster_state| match cluster_state {
-        Ok((cluster_state, state)) => json!({
-            "state_machine_bytes": state.len(),
+        Ok((cluster_state, machine_state)) => json!({
+            "state_machine_bytes": machine_state.len(),
             "sessions": cluster_state.sessions(),
             "feature_level": cluster_state.metadata().feature_level(),
             "nodes": cluster_state.metadata().nodes().count(),

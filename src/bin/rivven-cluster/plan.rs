@@ -124,7 +124,10 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
 
 /// Parses a node that does not exist yet.
 fn parse_extra_node(text: &str) -> Result<PlanNode, Failure> {
-    let (node_id, rack) = text.split_once('@').map_or((text, None), |(node_id, rack)| (node_id, Some(rack)));
+    let (node_id, rack) = match text.split_once('@') {
+        Some((node_id, rack)) => (node_id, Some(rack)),
+        None => (text, None),
+    };
     let node_id =
         node_id.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
     Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(node_id)?) })
@@ -136,11 +139,12 @@ async fn wait_for_new_nodes(
     manager: &PartitionManager,
     time_limit: Option<Duration>,
 ) -> Result<(), Failure> {
-    // A join that completes meanwhile is in the list of members.
+    // The joins are read first, so that a join that completes between the two requests is in the list of members.
     let joins = client.pending_joins().await?;
     let members = client.members().await?.members;
     let mut nodes: BTreeSet<NodeId> = joins.iter().map(|join| join.node).collect();
     nodes.extend(members.iter().map(|member| member.node));
+    // A node without replicas counts as new. An inactive node that has replicas is not waited for.
     let expected_count = manager.with_metadata(|metadata| {
         let is_active = |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
         let has_no_replicas = |node| metadata.partitions_of(node).next().is_none();
@@ -205,6 +209,7 @@ fn partition_name(partition: PartitionId, metadata: &Metadata) -> String {
 
 fn print_planned(new_plan: &Plan, metadata: &Metadata) {
     let Plan { changes, certificate } = new_plan;
+    // This certificate is the planner's evidence of the plan's quality, and has nothing to do with TLS.
     let Certificate { moves, moves_bound, .. } = certificate;
     let proof = match certificate.proof {
         Proof::Minimal => "no plan copies fewer".to_owned(),

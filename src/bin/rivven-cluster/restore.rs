@@ -76,7 +76,8 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     let Some(backup_path) = &options.from else { return abandon(&config_path) };
     let existing_file = if config_path.exists() { Some(NodeFile::read(&config_path)?) } else { None };
     let keep_from_starting = || mark_unfinished(options, &config_path, existing_file.as_ref());
-    // Without --yes, the operator can still decline, so only a failure changes the directory before the confirmation.
+    // Without --yes, the operator can still decline, which must leave the directory unchanged. It is then marked only if
+    // the restore fails.
     if options.yes {
         keep_from_starting();
     }
@@ -93,9 +94,9 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Keeps the node from starting without data. Returns its data directory if that is marked now.
+/// Marks the restore as unfinished, so that the node cannot start without data. Returns the marked data directory, if any.
 ///
-/// An error here is either reported by the restore itself, or says less than the error of the restore.
+/// Errors are ignored: the restore either reports the same error, or fails with a more useful one.
 fn mark_unfinished(
     options: &Options,
     config_path: &Path,
@@ -105,7 +106,7 @@ fn mark_unfinished(
         let is_marked = file.begin_restore().ok()?;
         return is_marked.then(|| file.runnable.data_dir.clone());
     }
-    // Without a CA, `init` is the next step.
+    // Without a CA, the operator has to run `init` next, which a marker would prevent.
     let has_authority = options.authority.is_some() || config_path.with_file_name("authority").exists();
     if !config_path.ends_with("node.yaml") || !has_authority {
         return None;
@@ -152,6 +153,7 @@ fn confirm_and_restore(
     existing_file: Option<&NodeFile>,
 ) -> Result<Outcome, Failure> {
     let input_error = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", backup_path.display()));
+    // `Some` if only the data is restored, for the node of this file. `None` if the whole node is set up.
     let configured_node = if options.sets_up_whole_node() { None } else { existing_file };
     let open_backup = || {
         let input = BufReader::new(open_backup_input(backup_path).map_err(|error| input_error(&error))?);
@@ -167,8 +169,10 @@ fn confirm_and_restore(
     let owner = backup.owner().clone();
     check_target(options, config_path, existing_file, &backup)?;
     let advice = if options.independent { None } else { Some(ONLY_IF_ALL_ARE_LOST) };
+    // The cluster state at the beginning of the backup, which is known without reading the records.
     let recovery_at_start = backup.survivor()?;
-    if backup_path.is_file() && backup_path != Path::new("-") {
+    let can_read_twice = backup_path.is_file() && backup_path != Path::new("-");
+    if can_read_twice {
         let (recovery, gaps) = open_backup()?.preview().map_err(|error| input_error(&error))?;
         explain(&owner, &recovery, advice)?;
         for gap in gaps.iter() {
@@ -231,11 +235,11 @@ fn warn_of_revoked_operator(config_path: &Path) {
 
 /// Warns if the restored node trusts nothing but an intermediate CA.
 fn warn_of_missing_root(config_path: &Path) {
-    let authority = config_path.with_file_name("authority");
+    let authority_dir = config_path.with_file_name("authority");
     let trusted_ca_path = config_path.with_file_name("ca.pem");
     let trusts_only_own_ca =
-        std::fs::read(&trusted_ca_path).ok() == std::fs::read(authority.join("ca.pem")).ok();
-    if trusts_only_own_ca && Authority::read(&authority).is_ok_and(|authority| !authority.has_root()) {
+        std::fs::read(&trusted_ca_path).ok() == std::fs::read(authority_dir.join("ca.pem")).ok();
+    if trusts_only_own_ca && Authority::read(&authority_dir).is_ok_and(|authority| !authority.has_root()) {
         eprintln!(
             "note: the node trusts only an intermediate CA; if other CAs have issued certificates for this cluster, append \
              their root to {}",

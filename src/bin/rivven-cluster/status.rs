@@ -43,7 +43,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let wait_limit = options.target.connection.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let Target { client, address, data_dir } = options.target.open(wait_limit).await?;
     let mut last_error = "it does not answer".to_owned();
-    let status = timeout(wait_limit, async {
+    let status_retries = timeout(wait_limit, async {
         loop {
             match client.status(&address).await {
                 Ok(status) => break status,
@@ -52,7 +52,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             sleep(RETRY_DELAY).await;
         }
     });
-    let status = with_wait_notice(&format!("{address} to answer"), status).await;
+    let status = with_wait_notice(&format!("{address} to answer"), status_retries).await;
+    // A node that is still starting reports its progress in its data directory, which explains more than the error.
     let last_error = data_dir.and_then(|data_dir| StartReport::read(&data_dir)).unwrap_or(last_error);
     let status = status
         .map_err(|_| Failure(format!("tried {address} for {} s: {last_error}", wait_limit.as_secs_f64())))?;
@@ -60,12 +61,14 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         Ok(Ok(machine_status)) if status.raft.is_some() => machine_status,
         _ => None,
     };
-    let health = timeout(wait_limit, client.health(&address)).await;
+    let health_result = match timeout(wait_limit, client.health(&address)).await {
+        Ok(response) => response.map_err(|error| error.to_string()),
+        Err(_) => Err("no answer in time".to_owned()),
+    };
     client.close();
-    let health = health.map_err(|_| "no answer in time".to_owned());
-    let health = health.and_then(|health| health.map_err(|error| error.to_string()));
-    let readiness_result = readiness(&status, &health);
-    let health = health.ok().flatten();
+    let readiness_result = readiness(&status, &health_result);
+    // `None` if the request has failed, or if the node runs an earlier version.
+    let health = health_result.ok().flatten();
     let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
     let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
     let problems = health.as_ref().map(|health| &health.problems[..]).unwrap_or_default();
@@ -150,7 +153,7 @@ fn print_health(readiness_result: &Result<(), NotReady>, health: Option<&Health>
 
 fn print_database(usage: DatabaseUsage) {
     let free_space =
-        usage.free_bytes.map(|free_space| format!(", {free_space} bytes free")).unwrap_or_default();
+        usage.free_bytes.map(|free_bytes| format!(", {free_bytes} bytes free")).unwrap_or_default();
     println!("database   {} bytes of journal{free_space}", usage.journal_bytes);
     if let Some(reader) = usage.oldest_reader {
         println!("           {reader} retains {} bytes of commands", usage.retained_bytes);
@@ -172,6 +175,7 @@ struct StatusJson<'a> {
     /// Reason why the node is not ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_ready: Option<String>,
+    // Index at which the node cannot decode its own state.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable_state: Option<LogIndex>,
     /// Size of the state in bytes, if it is near the limit for snapshots.
@@ -201,8 +205,8 @@ fn print_machine(machine_status: &MachineStatus) {
         format!("versions {} to {}", versions.start(), versions.end())
     };
     if let Some(name) = machine_status.rules.name() {
-        let active_version =
-            machine_status.in_force.as_ref().map_or(1, |active_version| active_version.version);
+        let first_version = 1;
+        let active_version = machine_status.in_force.as_ref().map_or(first_version, |active| active.version);
         println!(
             "version    {active_version} of state machine {name:?} is active; this binary supports {supported_versions}"
         );

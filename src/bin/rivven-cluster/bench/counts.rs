@@ -34,7 +34,7 @@ const KEY_COUNT: u64 = 100;
 const NO_SNAPSHOTS: &str = "    snapshot_bytes: 1073741824\n";
 /// Configuration with partitions, but without the scrub, for the same reason.
 const NO_SCRUB: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
-/// Duration of a row under callgrind, in milliseconds.
+/// Duration of the measurement for one row of the output under callgrind, in milliseconds.
 const ROW_MILLIS: u64 = 12_000;
 /// Timeouts under callgrind. With the default ones, heartbeats would be a large and varying part of the work.
 /// The election timeout leaves room for the stalls of an instrumented node on a slow host.
@@ -124,7 +124,7 @@ impl Tools {
         options: &Options,
     ) -> Result<Vec<Counts>, Failure> {
         let mut rows = vec![Counts::default(); options.rows().len()];
-        // One pass for each tool. The one without callgrind is that of perf.
+        // One pass for each tool: `None` is the pass under perf, and `Some` the pass under callgrind.
         let mut passes = Vec::new();
         if self.has_perf {
             passes.push(None);
@@ -172,7 +172,7 @@ async fn count_rows(
             run_bursts(&mut load, workload, clients, warm_up_millis).await?;
             callgrind.send(&process_ids, "zero").await?;
             let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
-            // A binary without symbols seems to allocate nothing.
+            // A count of 0 means "unknown": callgrind finds no allocations in a binary without symbols.
             let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operations));
             let [instructions, allocations] = callgrind.dump(&process_ids).await?;
             counts.instructions = per_operation(instructions);
@@ -237,11 +237,12 @@ impl fmt::Display for Row {
         let own_values = self.counts.columns();
         writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own_values.map(format_cell).concat())?;
         let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
-        let ratio = |own_value: Option<f64>, other: Option<f64>| {
+        let finite_ratio = |own_value: Option<f64>, other: Option<f64>| {
             let ratio = own_value? / other?;
             ratio.is_finite().then_some(ratio)
         };
-        let ratios = own_values.into_iter().zip(other).map(|(own_value, other)| ratio(own_value, other));
+        let ratios =
+            own_values.into_iter().zip(other).map(|(own_value, other)| finite_ratio(own_value, other));
         writeln!(f, "{:<20}{}", "  other build", other.map(format_cell).concat())?;
         writeln!(f, "{:<20}{}", "  ratio", ratios.map(format_cell).collect::<String>())
     }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::machine;
 use super::pace::{Pacer, Plan};
+use crate::cluster::NODE_COUNT;
 use crate::output::Failure;
 
 /// Number of records in a topic that consumers read. They fit into the memory that a node has for recent records.
@@ -61,6 +62,7 @@ pub struct Load {
     managers: Vec<Arc<PartitionManager>>,
     /// Producers of each topic, one for each connection.
     producers: SortedMap<Workload, Vec<Arc<Producer>>>,
+    /// Seed of the random keys, values and partitions.
     entropy: Seed,
     /// Number of runs so far, which gives each its own random streams.
     run_count: u64,
@@ -76,7 +78,7 @@ pub struct Completed {
     pub operations: u64,
 }
 
-/// Counts what the callers complete. They share one histogram, since the processor's cache has no room for one each.
+/// Counts what the callers complete. They share one histogram, because a histogram for each would not fit in the CPU cache.
 #[derive(Clone)]
 struct Tally(Arc<Mutex<Completed>>);
 
@@ -187,7 +189,7 @@ impl Load {
         Ok(Measured { elapsed: pacer.began.elapsed(), completed: tally.finish()? })
     }
 
-    /// Creates the topic of this work if it does not exist, and writes the records that consumers read.
+    /// Creates the topic of this workload if it does not exist, and writes the records that consumers read.
     async fn prepare(&mut self, workload: Workload) -> Result<(), Failure> {
         let (Workload::Produce { partitions } | Workload::Consume { partitions }) = workload else {
             return Ok(());
@@ -198,7 +200,7 @@ impl Load {
         if self.managers.is_empty() {
             for client in &self.connections {
                 let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
-                manager.wait_for_nodes(3).await;
+                manager.wait_for_nodes(NODE_COUNT).await;
                 self.managers.push(Arc::new(manager));
             }
         }
@@ -293,6 +295,7 @@ async fn consume(
     loop {
         let start = StartAt::Offset(Offset::default());
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
+        // `write_records` puts record `i` into partition `i % partition_count`, so the first partitions may have one more.
         let mut remaining_records = (RECORD_COUNT - partition).div_ceil(partition_count);
         let mut sent_at = Instant::now();
         while remaining_records > 0 {
@@ -305,8 +308,8 @@ async fn consume(
                     sent_at = tally.record_request(sent_at, record_count)?;
                     remaining_records = remaining_records.saturating_sub(record_count);
                 }
-                // With very many consumers, a node may have no memory for an answer for this long. The latency of the
-                // poll includes all attempts.
+                // With very many consumers, a node may lack the memory for a response until the poll times out. The
+                // poll is repeated, and its latency includes all attempts.
                 Err(ConsumeFailure::TooLate(_)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -316,7 +319,7 @@ async fn consume(
 }
 
 /// Writes the records that consumers read, evenly to all partitions. Each of [`PRELOAD_CALLERS`] callers has one record in
-/// flight, as in a row of `produce`, so the batches are like those of that row.
+/// flight, as in the `produce` workload, so the batches have similar sizes.
 async fn write_records(
     producers: &[Arc<Producer>],
     partition_count: u32,

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use self::progress::{print_above_bar, progress};
 use self::timeouts::{CLIENT_TIMEOUT, with_step_timeout};
 use self::workload::{Ledger, Workload};
-use crate::cluster::{Cluster, SoftStateChange};
+use crate::cluster::{Cluster, SoftStateChange, random_node};
 use crate::output::{DEBUG_BUILD_NOTE, Failure};
 
 /// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
@@ -81,7 +81,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Makes each node save its last inputs, and copies the files.
+/// Makes each node save its flight recording, which holds its latest inputs, and copies the files.
 async fn copy_flight_recordings(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(directory)?;
@@ -125,7 +125,7 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
         let round_midpoint = round * options.commands + options.commands / 2;
         with_step_timeout("half of the commands of a round", workload.wait_for_outcomes(round_midpoint))
             .await?;
-        let victim = rng.between(1, 4);
+        let victim = random_node(&mut rng);
         cluster.kill(victim).await?;
         print_above_bar(&bar, &format!("killed node {victim} with SIGKILL"));
         restart(cluster, &operator, victim).await?;
@@ -154,7 +154,10 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
 async fn restart(cluster: &mut Cluster, operator: &Client, node: u64) -> Result<Duration, Failure> {
     let restarted_at = Instant::now();
     cluster.restart(node).await?;
-    with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, 0)).await??;
+    // The target is then the highest index that any node has applied.
+    let min_index = 0;
+    with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, min_index))
+        .await??;
     Ok(restarted_at.elapsed())
 }
 
@@ -165,7 +168,7 @@ async fn kill_leader(
 ) -> Result<Failover, Failure> {
     let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let survivors = cluster.addresses_by_node().into_iter().filter(|(node, _)| *node != leader.node);
-    let survivors = survivors.map(|(_, name)| name).collect();
+    let survivors = survivors.map(|(_, address)| address).collect();
     cluster.discard_events();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();

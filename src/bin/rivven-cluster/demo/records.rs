@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use super::audit::audit_failure;
 use super::progress::print_above_bar;
 use super::timeouts::{CLIENT_TIMEOUT, with_step_timeout, with_timeout};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NODE_COUNT, random_node};
 use crate::output::Failure;
 
 /// Name of the topic.
@@ -44,7 +44,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of an audit that found no loss.
 pub struct AuditSummary {
+    /// Number of acknowledged records.
     pub acknowledged: usize,
+    /// Number of records of unknown outcome.
     pub unknown: usize,
     /// Number of records of unknown outcome that were written.
     pub unknown_written_count: usize,
@@ -55,7 +57,7 @@ pub struct AuditSummary {
 /// Answers that the callers received.
 #[derive(Default)]
 struct ProduceResults {
-    /// In the order of each caller.
+    /// The records of each caller are in the order in which it sent them.
     acknowledged: Vec<Acknowledged>,
     /// Serial numbers of the records of unknown outcome.
     unknown: Vec<u64>,
@@ -88,7 +90,7 @@ pub async fn run(
 ) -> Result<AuditSummary, Failure> {
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
-    with_step_timeout("all nodes to hold partitions", manager.wait_for_nodes(3)).await?;
+    with_step_timeout("all nodes to hold partitions", manager.wait_for_nodes(NODE_COUNT)).await?;
     manager.create_topic(NewTopic::new(TOPIC, PARTITION_COUNT)).await?;
     let manager = Arc::new(manager);
     let producer = Arc::new(Producer::new(manager.clone(), TOPIC, ProducerSettings::default()));
@@ -109,7 +111,7 @@ pub async fn run(
         let leader = manager.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
         let victim = match leader {
             Ok(leader) if round == 0 => leader,
-            _ => rng.between(1, 4),
+            _ => random_node(rng),
         };
         let should_pause = round > 0 && rng.chance(1, 2);
         inject_fault(cluster, victim, should_pause, bar).await?;
@@ -125,8 +127,8 @@ pub async fn run(
     };
     with_timeout(TIMEOUT, "the rest of the records", remaining_callers).await??;
     let results = std::mem::take(&mut *lock(&results));
-    let audit_result = audit(cluster, &client, &manager, results);
-    with_timeout(TIMEOUT, "all replicas to have all records", audit_result).await?
+    let audit_future = audit(cluster, &client, &manager, results);
+    with_timeout(TIMEOUT, "all replicas to have all records", audit_future).await?
 }
 
 /// Kills and restarts a node, or pauses it until other nodes lead its partitions.
@@ -167,7 +169,7 @@ async fn wait_until_in_sync(manager: &PartitionManager) {
     }
 }
 
-/// One caller: the next record when the last one is acknowledged.
+/// Runs one caller, which sends its next record when the previous one has a result.
 async fn produce(
     producer: Arc<Producer>,
     caller: u64,
@@ -191,8 +193,8 @@ async fn produce(
         let mut results = lock(&results);
         results.slowest_latency = results.slowest_latency.max(sent_at.elapsed());
         match send_result {
-            Ok(send_result) => {
-                let offset = send_result
+            Ok(written) => {
+                let offset = written
                     .offset
                     .ok_or_else(|| audit_failure("a record was acknowledged without an offset"))?;
                 results.acknowledged.push(Acknowledged { partition, caller, serial_number, offset });
@@ -211,38 +213,39 @@ async fn audit(
     manager: &PartitionManager,
     results: ProduceResults,
 ) -> Result<AuditSummary, Failure> {
+    // A location is a partition and an offset.
     let mut locations_by_value = SortedMap::new();
-    for number in 0..PARTITION_COUNT {
-        let records_of_partition = results.acknowledged.iter().filter(|record| record.partition == number);
+    for partition in 0..PARTITION_COUNT {
+        let records_of_partition = results.acknowledged.iter().filter(|record| record.partition == partition);
         let end = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
         for address in cluster.addresses_by_node().values() {
-            let id = manager.route(TOPIC, RouteBy::Partition(number))?.partition;
+            let id = manager.route(TOPIC, RouteBy::Partition(partition))?.partition;
             logs.push(read_replica(client, address, id, end).await?);
         }
         if logs.iter().any(|log| *log != logs[0]) {
-            return Err(audit_failure(&format!("the replicas of partition {number} differ")));
+            return Err(audit_failure(&format!("the replicas of partition {partition} differ")));
         }
         for (offset, value) in logs.swap_remove(0) {
-            let earlier_location = locations_by_value.insert(value, (number, offset));
+            let earlier_location = locations_by_value.insert(value, (partition, offset));
             if let Some(earlier_location) = earlier_location {
                 return Err(audit_failure(&format!(
-                    "a record is at {earlier_location:?}, and again at offset {offset} of partition {number}"
+                    "a record is at {earlier_location:?}, and again at offset {offset} of partition {partition}"
                 )));
             }
         }
     }
     let mut last_offset_by_caller = SortedMap::new();
-    for Acknowledged { partition, caller, serial_number: number, offset } in &results.acknowledged {
-        if locations_by_value.get(number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
+    for Acknowledged { partition, caller, serial_number, offset } in &results.acknowledged {
+        if locations_by_value.get(serial_number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
             return Err(audit_failure(&format!(
-                "record {number} is not at offset {offset} of partition {partition}"
+                "record {serial_number} is not at offset {offset} of partition {partition}"
             )));
         }
         let previous_offset = last_offset_by_caller.insert(*caller, *offset);
         if previous_offset.is_some_and(|previous_offset| previous_offset >= *offset) {
             return Err(audit_failure(&format!(
-                "record {number} comes before an earlier record of the same caller"
+                "record {serial_number} comes before an earlier record of the same caller"
             )));
         }
     }
@@ -270,6 +273,7 @@ async fn read_replica(
             log.retain(|(offset, _)| *offset < end);
             return Ok(log);
         }
+        // `from_anybody` lets a follower serve the read.
         let consume = Consume { from, bytes: 1 << 20, wait: Duration::from_millis(100), from_anybody: true };
         let consume_request = PartitionRequest::Consume(consume);
         match client.request(address, Request::Ask { partition, epoch: None, ask: consume_request }).await {

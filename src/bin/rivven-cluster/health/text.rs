@@ -10,14 +10,15 @@ use super::problems::{Finding, Severity};
 use super::survey::{Placement, State, Survey, disk_percent};
 use crate::plural::counted;
 
+/// Limits for the width of the view, in characters.
 const COLUMNS_MAX: usize = 100;
 const COLUMNS_MIN: usize = 40;
 const TITLES: [&str; 11] =
     ["node", "role", "address", "state", "release", "lag", "leading", "disk", "req/s", "p99", "can stop"];
-/// The column that is cut if the table is too wide, and its least width.
+/// Index in [`TITLES`] of the column that is truncated if the table is too wide.
 const ADDRESS_COLUMN: usize = 2;
 const ADDRESS_WIDTH_MIN: usize = 8;
-/// The columns with numbers.
+/// Indexes in [`TITLES`] of the columns with numbers: `node`, and `lag` to `p99`.
 const RIGHT_ALIGNED: [usize; 6] = [0, 5, 6, 7, 8, 9];
 const COLUMN_GAP: &str = "  ";
 const UNKNOWN_CELL: &str = "-";
@@ -144,6 +145,7 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; TITLES.len()] 
         None if member.status.is_some() => Some("earlier".to_owned()),
         None => None,
     };
+    // The slowest of the three kinds of request that has a measurement.
     let p99 = vitals.and_then(|vitals| vitals.commit_p99.max(vitals.read_p99).max(vitals.produce_p99));
     [
         member.node.to_string(),
@@ -210,6 +212,7 @@ fn wrap_at(columns: usize, text: &str, indent: &str) -> Vec<String> {
     let mut remaining_chars: Vec<char> = text.chars().collect();
     let mut lines = Vec::new();
     while remaining_chars.len() > columns {
+        // An odd number of backquotes precedes a position inside a command.
         let is_quoted = |position: usize| {
             remaining_chars[..position].iter().filter(|character| **character == '`').count() % 2 == 1
         };

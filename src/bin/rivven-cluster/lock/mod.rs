@@ -195,20 +195,27 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
     if *only_shows_leader {
         return show_leader(connection, name, lease_options.json).await;
     }
-    let election = async {
-        let value = match value {
-            Some(value) => bytes(value),
-            None if ClientFile::is_at(&connection.config) => {
-                connection.cluster()?.credentials.sender().principal.to_string().into()
-            }
-            None => crate::file::read(&connection.config)?.runnable.advertise_address.to_string().into(),
-        };
-        run_under_lock(connection, name, &LockKind::Leadership(value), lease_options, command).await
+    let result = match leader_value(connection, value.as_ref()) {
+        Ok(value) => {
+            run_under_lock(connection, name, &LockKind::Leadership(value), lease_options, command).await
+        }
+        Err(failure) => Err(failure),
     };
-    Ok(to_exit_code(election.await))
+    Ok(to_exit_code(result))
 }
 
-/// Returns an exit code that differs from those of most commands, if this process failed.
+/// Returns the value that the leader publishes: `--value`, or else the name of the client or the address of the node.
+fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Result<Bytes, Failure> {
+    Ok(match value {
+        Some(value) => bytes(value),
+        None if ClientFile::is_at(&connection.config) => {
+            connection.cluster()?.credentials.sender().principal.to_string().into()
+        }
+        None => crate::file::read(&connection.config)?.runnable.advertise_address.to_string().into(),
+    })
+}
+
+/// Converts an exit code, or prints the failure and returns [`EXIT_NOT_HELD`], which few commands use themselves.
 fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
     let code = result.unwrap_or_else(|failure| {
         eprintln!("error: {}", with_advice(failure));
@@ -303,7 +310,7 @@ async fn run_under_lock(
             code
         }
     };
-    // Without an answer, the lease ends when its lifetime has passed.
+    // If the cluster does not answer, the lease expires after its TTL.
     let _ = timeout(RELEASE_TIMEOUT, lease.end()).await;
     client.close();
     Ok(code)
@@ -344,7 +351,7 @@ struct LockWaiter<'a> {
 }
 
 impl LockWaiter<'_> {
-    /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
+    /// Waits until the lock is held. An outage is an error only before the first lease has been granted.
     async fn until_held(
         &self,
         deadline: Option<Instant>,
@@ -386,6 +393,7 @@ impl LockWaiter<'_> {
         }
     }
 
+    /// Makes one attempt under `lease`, and leaves the queue again after a signal or at the deadline.
     async fn acquire(
         &self,
         lease: Lease,
@@ -398,7 +406,7 @@ impl LockWaiter<'_> {
         let acquisition = async {
             publish_description(&lease, self.command).await;
             let acquisition = self.kind.acquire(&lease_with_timeout, self.name);
-            // With a command, a script reads the JSON lines from standard error.
+            // With a command, the JSON lines go to standard error, where a notice would confuse the script that reads them.
             if self.lease_options.json && !self.command.is_empty() {
                 return acquisition.await;
             }
@@ -433,12 +441,14 @@ impl LockWaiter<'_> {
 /// still in flight, nothing else would delete it before the lease expires.
 async fn leave_queue(lease: &Lease, queue_prefix: String) -> Result<(), ClientError> {
     let session = lease.session();
-    // When this is answered, the earlier requests of the session are executed.
+    // The empty transaction is a barrier: once it is answered, all earlier requests of the session have been executed.
     session.transact(&Transaction::new()).await?;
     let entries = session.client().range(Range::prefix(queue_prefix)).await?;
     let own_queue_entries = entries.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
-    let removal =
-        own_queue_entries.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
+    let mut removal = Transaction::new();
+    for (key, _) in own_queue_entries {
+        removal = removal.then(Operation::delete(key));
+    }
     session.transact(&removal).await?;
     lease.clone().end().await
 }
@@ -479,7 +489,9 @@ async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
     let mut expires_at = Instant::now();
     loop {
         let now = Instant::now();
-        expires_at = lease.remaining().map_or(expires_at, |remaining| now + remaining);
+        if let Some(remaining) = lease.remaining() {
+            expires_at = now + remaining;
+        }
         // This loop runs more often than the lease is renewed, so `expires_at` is up to date when it is lost.
         tokio::select! {
             () = lease.lost() => break,
@@ -488,6 +500,7 @@ async fn wait_for_lease_loss(lease: &Lease, ttl: Duration) -> Instant {
     }
     // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
     let now = Instant::now();
+    // Half of the tenth of the TTL that remains before the cluster can expire the lease.
     let grace_period = (ttl / 20).min(GRACE_MAX);
     if now < expires_at { now } else { expires_at + grace_period }
 }

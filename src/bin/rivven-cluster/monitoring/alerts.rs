@@ -12,7 +12,9 @@ struct Alert {
     conditions: &'static [&'static str],
     /// Time for which a condition must hold.
     duration: &'static str,
+    /// The `summary` annotation.
     meaning: &'static str,
+    /// The `description` annotation, which tells the operator what to do.
     action: &'static str,
 }
 

@@ -42,6 +42,7 @@ pub struct IssueOptions {
 /// What is known of the certificate that a file had before.
 struct ReplacedCertificate {
     id: Option<CertificateId>,
+    /// Expiry in seconds since the Unix epoch.
     expires: Option<u64>,
 }
 
@@ -72,6 +73,7 @@ impl IssueOptions {
             print_line(format!("replaces     {id}, which works until it expires or is revoked"));
         }
         print_line(format!("access       {}", describe_access(&cluster, &credentials).await));
+        // A certificate stores whole seconds, so a difference of up to one second is only rounding.
         if actual_expiry
             .is_some_and(|actual_expiry| actual_expiry + Duration::from_secs(1) < requested_expiry)
         {
@@ -181,6 +183,7 @@ impl IssueOptions {
             )));
         };
         let tls = &node.runnable.tls;
+        // With separate files for the certificate and the key, writing them would overwrite CAs that share one of the files.
         if tls.cert != tls.key && [&tls.cert, &tls.key].contains(&&tls.ca) {
             return Err(Failure(format!(
                 "{} would lose its CAs; move them to a file of their own",

@@ -135,6 +135,7 @@ impl RevocationTarget {
         if let Ok(id) = text.parse() {
             return Ok(Revocation::Certificate(id));
         }
+        // A serial number or a fingerprint, as OpenSSL prints them, is a likely mistake.
         let digits = text.strip_prefix("serial=").or(text.strip_prefix("0x")).unwrap_or(text);
         if digits.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':') && !certificate.exists() {
             return Err(Failure(
@@ -143,7 +144,8 @@ impl RevocationTarget {
                     .to_owned(),
             ));
         }
-        Ok(Revocation::Certificate(CertificateId::read(certificate)?.0))
+        let (id, _principal) = CertificateId::read(certificate)?;
+        Ok(Revocation::Certificate(id))
     }
 }
 
@@ -191,6 +193,7 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
             }
         }
         Action::List { json, .. } => list(&client.policy().await?, *json)?,
+        // These have returned above.
         Action::Issue { .. } | Action::Show { .. } => {}
     }
     client.close();
@@ -217,6 +220,8 @@ async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Re
     let listed_grants_of = |name: Principal| {
         policy.clients().find(|(listed_name, _)| **listed_name == name).map(|(_, grants)| grants)
     };
+    // A client without grants of its own has those of `client`. An argument such as `all:PREFIX` stands for several grants,
+    // and counts as missing only if the client has none of them.
     if name.role() == Caller::Client
         && let Some(current_grants) =
             listed_grants_of(*name).or_else(|| listed_grants_of(Caller::Client.into()))
@@ -231,14 +236,14 @@ async fn withdraw(client: &Client, GrantEdit { name, grants }: &GrantEdit) -> Re
     }
     client.withdraw(*name, grants.all()).await?;
     let policy = print_current_access(client, name).await?;
-    let is_covered = |grant: &Grant| {
-        let remaining_grants =
-            policy.grants_of(name).map(|remaining_grants| Permissions::new(name, remaining_grants));
-        remaining_grants.is_none_or(|remaining_grants| {
-            remaining_grants.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
-        })
+    let is_still_allowed = |grant: &Grant| {
+        // A client without a list of grants is unrestricted.
+        let Some(remaining_grants) = policy.grants_of(name) else { return true };
+        Permissions::new(name, remaining_grants)
+            .require_name(grant.access, grant.resource, &grant.prefix)
+            .is_ok()
     };
-    for grant in grants.all().into_iter().filter(is_covered) {
+    for grant in grants.all().into_iter().filter(is_still_allowed) {
         let action = if grant.resource == Resource::Produce {
             "produce to topic".to_owned()
         } else {
@@ -260,7 +265,7 @@ async fn print_current_access(client: &Client, name: &Principal) -> Result<Polic
     Ok(policy)
 }
 
-/// Warns of a name or an ID that may be a mistake, which would leave the intended caller with its access.
+/// Warns if no running node has seen this name or certificate. A misspelling would leave the intended caller's access intact.
 async fn warn_if_unseen(client: &Client, subject: Revocation) {
     let is_role =
         [Caller::Client, Caller::Operator].iter().any(|role| subject == Revocation::Name((*role).into()));

@@ -90,9 +90,12 @@ impl GroupSelector {
 #[derive(Serialize)]
 pub(super) struct Row {
     pub(super) partition: u32,
+    /// The committed offset, if there is one.
     position: Option<u64>,
+    /// The high watermark.
     end: Option<u64>,
     pub(super) lag: Option<u64>,
+    /// Name of the member to which the partition is assigned.
     owner: Option<String>,
 }
 
@@ -236,7 +239,8 @@ async fn delete(positions: &GroupPositions, selector: &GroupSelector) -> Result<
     if let Some(member) = positions.members().await?.first() {
         return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
     }
-    if !positions.delete().await? {
+    let has_existed = positions.delete().await?;
+    if !has_existed {
         return Err(selector.unknown_group_failure());
     }
     println!("deleted group {:?} of topic {:?}", selector.group, selector.topic);

@@ -64,7 +64,7 @@ pub struct ProduceOptions {
     timeout_s: Option<u64>,
 }
 
-/// Reads a separator as other tools do, whose users type `\t` for a tab.
+/// Parses a separator, and replaces the escape sequences `\t`, `\0` and `\\`.
 fn parse_separator(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("the separator must not be empty".to_owned());
@@ -80,6 +80,7 @@ fn parse_separator(text: &str) -> Result<String, String> {
             Some('t') => Some('\t'),
             Some('0') => Some('\0'),
             Some('\\') => Some('\\'),
+            // Any other backslash stands for itself.
             Some(_) | None => None,
         };
         if escaped.is_some() {
@@ -157,8 +158,10 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let mut sends: JoinSet<(u64, Result<Written, ProduceFailure>)> = JoinSet::new();
     let mut tally = Tally::default();
     let mut line_number = 0_u64;
+    // How the input has ended, or `None` while it has more lines.
     let mut input_result = None;
-    // When to say what the command waits for. It is `None` after that notice, until all lines that were waiting have a result.
+    // When to print a notice if no line completes until then. `None` once it is printed, until a line is sent with no other
+    // in flight.
     let mut notice_at = None;
     let mut has_seen_key = false;
     loop {
@@ -244,7 +247,7 @@ impl Tally {
         );
     }
 
-    /// Fails if any of so many lines has failed.
+    /// Fails if any line has failed. `line_count` is the number of lines in the input.
     fn check(&self, line_count: u64) -> Result<(), Failure> {
         match self.failed_count {
             0 => Ok(()),

@@ -151,7 +151,7 @@ impl RetentionOptions {
         self.keep_bytes.is_some() || self.keep_seconds.is_some()
     }
 
-    /// Warns of a limit of 0, which elsewhere disables a feature, and of a size that has lost its unit.
+    /// Warns of a limit of 0, which a user may take for "unlimited", and of a size so small that its unit seems missing.
     fn warn_of_mistakes(&self) {
         if self.keep_bytes == Some(0) || self.keep_seconds == Some(0) {
             eprintln!(
@@ -198,13 +198,15 @@ async fn delete(
 ) -> Result<(), Failure> {
     if confirmation.is_needed() {
         let all_offsets = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
-        let records: u64 = all_offsets.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
+        // A partition that has not answered has no offsets.
+        let record_count: u64 =
+            all_offsets.iter().flatten().map(offsets::PartitionOffsets::record_count).sum();
         let records = match all_offsets.iter().filter(|offsets| offsets.is_none()).count() {
-            0 => counted(records, "record"),
-            silent_count => format!(
+            0 => counted(record_count, "record"),
+            unanswered_count => format!(
                 "at least {} (no answer from {})",
-                counted(records, "record"),
-                counted(silent_count, "partition")
+                counted(record_count, "record"),
+                counted(unanswered_count, "partition")
             ),
         };
         let partitions = counted(all_offsets.len(), "partition");
@@ -214,6 +216,12 @@ async fn delete(
     manager.delete_topic(name).await?;
     println!("topic {name} is deleted");
     Ok(())
+}
+
+fn current_spec(manager: &PartitionManager, name: &str) -> Result<TopicSpec, Failure> {
+    let spec =
+        manager.with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
+    spec.ok_or_else(|| Failure(format!("topic {name:?} does not exist")))
 }
 
 /// Changes the settings of a topic in an order that never puts its minimum ISR size above its replication factor.
@@ -231,10 +239,10 @@ async fn configure(
     if *replicas > old_spec.replicas {
         manager.set_replication_factor(name, *replicas).await?;
     }
-    let min_in_sync = (*min_in_sync != old_spec.min_in_sync).then_some(*min_in_sync);
-    manager
-        .configure_topic(name, TopicChanges { min_in_sync, retention: Some(*retention), recovery: None })
-        .await?;
+    let changed_min_in_sync = (*min_in_sync != old_spec.min_in_sync).then_some(*min_in_sync);
+    let changes =
+        TopicChanges { min_in_sync: changed_min_in_sync, retention: Some(*retention), recovery: None };
+    manager.configure_topic(name, changes).await?;
     if *replicas < old_spec.replicas {
         manager.set_replication_factor(name, *replicas).await?;
     }
@@ -250,35 +258,32 @@ async fn configure(
 
 pub async fn topic(options: &Options) -> Result<(), Failure> {
     match &options.action {
-        Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep: retention } => {
-            retention.warn_of_mistakes();
+        Action::Create { connection, name, partitions, replicas, min_in_sync, unclean, keep } => {
+            keep.warn_of_mistakes();
             let (client, manager) = connection.open_partition_manager().await?;
             let recovery = if *unclean { Recovery::Unclean } else { Recovery::Manual };
             let new_topic = NewTopic {
                 replicas: *replicas,
                 min_in_sync: *min_in_sync,
                 recovery,
-                retention: retention.applied_to(Retention::default()),
+                retention: keep.applied_to(Retention::default()),
                 ..NewTopic::new(name, *partitions)
             };
             create(&manager, new_topic, connection.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
             client.close();
         }
-        Action::Configure { connection, name, replicas, min_in_sync, keep: retention, keep_all } => {
-            retention.warn_of_mistakes();
+        Action::Configure { connection, name, replicas, min_in_sync, keep, keep_all } => {
+            keep.warn_of_mistakes();
             let (client, manager) = connection.open_partition_manager().await?;
-            let unknown_topic = || Failure(format!("topic {name:?} does not exist"));
-            let spec = manager
-                .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
-            let old_spec = spec.ok_or_else(unknown_topic)?;
+            let old_spec = current_spec(&manager, name)?;
             let base_retention = if *keep_all { Retention::default() } else { old_spec.retention };
             let new_spec = TopicSpec {
                 replicas: replicas.unwrap_or(old_spec.replicas),
                 min_in_sync: min_in_sync.unwrap_or(old_spec.min_in_sync),
-                retention: retention.applied_to(base_retention),
+                retention: keep.applied_to(base_retention),
                 ..old_spec.clone()
             };
-            if replicas.is_some() || min_in_sync.is_some() || retention.is_given() || *keep_all {
+            if replicas.is_some() || min_in_sync.is_some() || keep.is_given() || *keep_all {
                 configure(&manager, &old_spec, &new_spec).await?;
             } else {
                 println!(

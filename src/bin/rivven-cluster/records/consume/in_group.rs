@@ -1,5 +1,6 @@
 //! `consume --group`: prints the records of the partitions that are assigned to this member.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::records::stall::NOTICE_AFTER;
 use crate::records::start::Start;
 use crate::signals::Signals;
 
-/// Interval at which the member notes what it has written, and checks that it still owns the partition.
+/// Interval at which the member records how far it has printed, and checks that it still owns the partition.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
 const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +85,8 @@ struct Member<'a> {
     printer: Printer,
     stop_signals: Signals,
     retries: Retries,
-    /// Time by which the lease of a member that had crashed before this one joined has expired, or the end of `--timeout`.
+    /// End of the wait for the partitions of other members. If one of them crashed before this member joined, its lease
+    /// has expired by then, unless `--timeout` is shorter.
     takeover_deadline: Instant,
     /// Whether the member has said that it waits for partitions.
     has_reported_wait: bool,
@@ -104,26 +106,27 @@ impl Member<'_> {
         let follows = self.options.follow;
         let mut last_progress_at = Instant::now();
         loop {
-            let should_continue = match self.next_event(last_progress_at).await? {
+            let flow = match self.next_event(last_progress_at).await? {
                 Event::StopSignal => return Ok(()),
                 Event::Records(records) => {
                     self.retries.record_success();
-                    let should_continue = self.print(records).await?;
+                    let flow = self.print(records).await?;
                     last_progress_at = Instant::now();
-                    should_continue
+                    flow
                 }
                 Event::EndOfPartitions => self.wait_for_takeover().await?,
                 Event::ReadFailed(failure)
                     if failure.denial().is_some_and(|denial| self.retries.should_retry(denial)) =>
                 {
-                    if self.retries.record_failure(failure.denial()) {
+                    let is_new_failure = self.retries.record_failure(failure.denial());
+                    if is_new_failure {
                         eprintln!("cannot read, retrying: {failure}");
                     }
-                    true
+                    ControlFlow::Continue(())
                 }
                 Event::ReadFailed(failure) if follows && failure.is_temporary() => {
                     eprintln!("cannot read, retrying: {failure}");
-                    true
+                    ControlFlow::Continue(())
                 }
                 Event::ReadFailed(GroupFailure::Partition {
                     number,
@@ -135,7 +138,7 @@ impl Member<'_> {
                 }
                 Event::ReadFailed(failure) => return Err(failure.into()),
             };
-            if !should_continue {
+            if flow.is_break() {
                 return Ok(());
             }
         }
@@ -145,6 +148,7 @@ impl Member<'_> {
     async fn next_event(&mut self, last_progress_at: Instant) -> Result<Event, Failure> {
         let follows = self.options.follow;
         let timeout = if follows { None } else { self.options.connection.timeout };
+        // Without a timeout, the branch that waits for this deadline is disabled.
         let deadline = Instant::now() + timeout.unwrap_or_default();
         let mut may_report_wait = !self.has_reported_wait;
         loop {
@@ -195,9 +199,10 @@ impl Member<'_> {
         owned_count == partition_count
     }
 
-    /// Prints records while the member owns their partition, and finishes those that were written. Returns whether more may
-    /// follow.
-    async fn print(&mut self, mut records: GroupRecords) -> Result<bool, Failure> {
+    /// Prints records while the member owns their partition, and marks the printed ones as processed.
+    ///
+    /// Breaks after a stop signal, or if the printer accepts no more records.
+    async fn print(&mut self, mut records: GroupRecords) -> Result<ControlFlow<()>, Failure> {
         self.printer.begin_batch(records.position.partition().number, core::mem::take(&mut records.records));
         loop {
             let printer_state = tokio::select! {
@@ -211,33 +216,34 @@ impl Member<'_> {
             };
             self.consumer.finish_before(self.printer.printed_end_offset());
             match printer_state? {
-                PrinterState::Ready => return Ok(true),
-                PrinterState::Finished => return Ok(false),
+                PrinterState::Ready => return Ok(ControlFlow::Continue(())),
+                PrinterState::Finished => return Ok(ControlFlow::Break(())),
                 PrinterState::Printing if !self.consumer.owns(&records) => self.printer.stop(),
                 PrinterState::Printing => {}
             }
         }
     }
 
-    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether to read on.
-    async fn wait_for_takeover(&mut self) -> Result<bool, Failure> {
+    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Breaks if nothing is left to read.
+    async fn wait_for_takeover(&mut self) -> Result<ControlFlow<()>, Failure> {
         let own_partitions = self.consumer.partitions();
         if self.owns_all_partitions() {
-            return Ok(false);
+            return Ok(ControlFlow::Break(()));
         }
         let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
         let other_rows = rows.iter().filter(|row| own_partitions.binary_search(&row.partition).is_err());
         let lag_of_others: u64 = other_rows.filter_map(|row| row.lag).sum();
         if lag_of_others > 0 && Instant::now() < self.takeover_deadline {
             return Ok(tokio::select! {
-                _ = self.stop_signals.next() => false,
-                () = sleep(LAG_POLL_INTERVAL) => true,
+                _ = self.stop_signals.next() => ControlFlow::Break(()),
+                () = sleep(LAG_POLL_INTERVAL) => ControlFlow::Continue(()),
             });
         }
         if lag_of_others > 0 {
             eprintln!("{} left to other members of the group", counted_are(lag_of_others, "record"));
         }
         // This member may have been assigned more partitions meanwhile.
-        Ok(self.consumer.partitions() != own_partitions)
+        let is_reassigned = self.consumer.partitions() != own_partitions;
+        Ok(if is_reassigned { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 }

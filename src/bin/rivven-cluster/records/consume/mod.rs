@@ -6,7 +6,7 @@ mod position_file;
 mod printing;
 mod retries;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use super::stall::NeededPartitions;
 use super::start::Start;
 use crate::output::Failure;
 
-/// Number of empty answers before the end after which a run without `--follow` fails.
+/// A run without `--follow` fails after this many empty responses in a row, if it has not reached the end offset.
 const EMPTY_RESPONSES_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -87,20 +87,16 @@ async fn consume_alone(
     }
     let (sender, mut receiver) = mpsc::channel(QUEUED_BATCHES_MAX);
     let memory = manager.memory_share(partition_numbers.end - partition_numbers.start);
-    let read_partition = |partition_number: u32,
-                          requested_start: Option<Start>,
-                          position_file: &PositionFile| {
-        let id = partition_id(&manager, topic, partition_number);
+    let read_partition = |number: u32, requested_start: Option<Start>, position_file: &PositionFile| {
+        let id = partition_id(&manager, topic, number);
         let (consumer, requested_start) = match id.and_then(|id| position_file.position(id)) {
             Some(position) => (Consumer::resume(manager.clone(), topic, position), None),
-            None => {
-                (Consumer::new(manager.clone(), topic, partition_number, start_of_unread), requested_start)
-            }
+            None => (Consumer::new(manager.clone(), topic, number, start_of_unread), requested_start),
         };
         let ConsumeOptions { follow: follows, on_difference, on_deletion, .. } = *options;
         let reader = PartitionReader {
             consumer,
-            partition_number,
+            partition_number: number,
             requested_start,
             follows,
             on_difference,
@@ -109,7 +105,7 @@ async fn consume_alone(
         };
         reader.read(memory.clone(), sender.clone())
     };
-    // A partition that the file does not know was added since. All its records are new.
+    // If the file has positions, a partition without one was added after the last run, so all its records are unread.
     let uses_requested_start = position_file.is_empty() || options.partition.is_some();
     let requested_start = uses_requested_start.then_some(options.start());
     let mut readers: JoinSet<_> = partition_numbers
@@ -133,8 +129,8 @@ async fn consume_alone(
                 }
             }
             Some(batch) = receiver.recv() => match print(&mut printer, &mut position_file, batch).await {
-                Ok(true) => {}
-                Ok(false) => break Ok(()),
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(())) => break Ok(()),
                 Err(failure) => break Err(failure),
             },
             joined_reader = readers.join_next(), if receiver.is_empty() => match joined_reader.transpose()? {
@@ -167,23 +163,24 @@ fn selected_partitions(
 
 /// Returns whether a new position file needs the start of every partition before the first read.
 ///
-/// The run may end before it has read each partition, and the next one would take the others for new ones.
+/// The run may end before it has read each partition. The next run would then treat a partition without a stored position
+/// as newly added, and ignore the requested start.
 fn must_store_start(options: &ConsumeOptions) -> bool {
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
     let start_of_unread = Start::At(options.on_deletion.start_of_unread());
     options.position.is_some() && may_end_early && options.start() != start_of_unread
 }
 
-/// Prints records, and notes the position after those that were written. Returns whether more may follow.
+/// Prints a batch, and records the position after the printed records. Breaks if the printer accepts no more.
 async fn print(
     printer: &mut Printer,
     position_file: &mut PositionFile,
     batch: FetchedBatch,
-) -> Result<bool, Failure> {
+) -> Result<ControlFlow<()>, Failure> {
     let FetchedBatch { position, records, _memory } = batch;
     if records.is_empty() {
         position_file.record(position);
-        return Ok(true);
+        return Ok(ControlFlow::Continue(()));
     }
     printer.begin_batch(position.partition().number, records);
     loop {
@@ -191,8 +188,8 @@ async fn print(
         position_file.record(position.before(printer.printed_end_offset()));
         match printer_state? {
             PrinterState::Printing => position_file.write()?,
-            PrinterState::Ready => return Ok(true),
-            PrinterState::Finished => return Ok(false),
+            PrinterState::Ready => return Ok(ControlFlow::Continue(())),
+            PrinterState::Finished => return Ok(ControlFlow::Break(())),
         }
     }
 }
@@ -213,20 +210,20 @@ async fn find_start(
     Ok(requested_start.position(manager, topic, partition_number).await?)
 }
 
-/// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.
+/// Rejects a start offset beyond the end of all partitions. Accepts any offset if the end of a partition is unavailable.
 async fn check_start(
     manager: &Arc<PartitionManager>,
     topic: &str,
     partition_numbers: &[u32],
-    from: Start,
+    requested_start: Start,
 ) -> Result<(), Failure> {
-    let Start::At(StartAt::Offset(from)) = from else { return Ok(()) };
+    let Start::At(StartAt::Offset(start_offset)) = requested_start else { return Ok(()) };
     let mut end_offset = Offset::default();
     for partition_number in partition_numbers {
         let mut consumer = Consumer::new(manager.clone(), topic, *partition_number, StartAt::Earliest);
         let Ok(offsets) = consumer.offsets().await else { return Ok(()) };
         end_offset = end_offset.max(offsets.high_watermark);
-        if end_offset >= from {
+        if end_offset >= start_offset {
             return Ok(());
         }
     }
@@ -235,7 +232,7 @@ async fn check_start(
     } else {
         "all partitions end".to_owned()
     };
-    Err(Failure(format!("{subject} at offset {end_offset}, before the requested offset {from}")))
+    Err(Failure(format!("{subject} at offset {end_offset}, before the requested offset {start_offset}")))
 }
 
 /// Reads one partition.
@@ -246,6 +243,7 @@ struct PartitionReader {
     requested_start: Option<Start>,
     on_difference: OnDivergence,
     on_deletion: OnDeletion,
+    /// Whether `--follow` is set, so that the reader waits for new records at the end of the partition.
     follows: bool,
     retries: Retries,
 }
@@ -255,6 +253,7 @@ impl PartitionReader {
     /// Sends the records, each time with the position after them.
     async fn read(mut self, memory: MemoryShare, sender: mpsc::Sender<FetchedBatch>) -> Result<(), Failure> {
         self.seek_start().await?;
+        // `None` with `--follow`, which never stops.
         let mut end_offset = self.find_end().await?;
         if let Some(Start::At(StartAt::Offset(requested_offset))) = self.requested_start
             && end_offset.is_some_and(|end_offset| end_offset < requested_offset)
@@ -326,7 +325,9 @@ impl PartitionReader {
     async fn resume_after(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let partition_number = self.partition_number;
         match self.consumer.skip_to_valid() {
+            // The failure is no gap or divergence in the log.
             None => return self.back_off(failure).await,
+            // The user has asked for an exact offset, which no longer exists.
             Some(Discontinuity::Deleted { .. })
                 if matches!(self.requested_start, Some(Start::At(StartAt::Offset(_)))) =>
             {
@@ -362,7 +363,8 @@ impl PartitionReader {
         if let Some(denial) = failure.denial()
             && self.retries.should_retry(denial)
         {
-            if self.retries.record_failure(Some(denial)) {
+            let is_new_failure = self.retries.record_failure(Some(denial));
+            if is_new_failure {
                 eprintln!("cannot read partition {}, retrying: {failure}", self.partition_number);
             }
             sleep(RETRY_DELAY_AFTER_DENIAL).await;
@@ -380,7 +382,9 @@ impl PartitionReader {
         if !self.follows {
             return Err(Failure(format!("partition {}: {failure}", self.partition_number)));
         }
-        if self.retries.record_failure(None) {
+        let denial = None;
+        let is_new_failure = self.retries.record_failure(denial);
+        if is_new_failure {
             eprintln!("cannot read partition {}, retrying: {reason}", self.partition_number);
         }
         sleep(RETRY_DELAY).await;
