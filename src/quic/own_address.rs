@@ -1,8 +1,10 @@
 //! Derives the address that a node advertises if it listens on a wildcard.
 //!
-//! It is the source address of this host's routes to the peers. If these do not decide, a member keeps the address that its
-//! cluster knows, and a new node takes the only address of its host, as the first of several containers must. A member whose
-//! known address is on a link that is down takes no other. Nothing is sent to find any of these.
+//! Normally, it is the source address of this host's routes to the peers. If the routes do not point to one address, a member
+//! keeps the address that its cluster knows, and a new node takes the only address of its host. The first of several containers
+//! depends on that, because the names of its peers do not resolve yet.
+//!
+//! If the address that the cluster knows is on an interface that is down, the derivation fails. It sends nothing to the peers.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -124,9 +126,10 @@ impl HostAddresses {
             .map(|sources| self.usable(sources))
             .filter(|sources| !sources.is_empty())
             .collect();
-        let Some(common_sources) =
-            usable_sources_by_peer.iter().cloned().reduce(|common, sources| &common & &sources)
-        else {
+        let common_sources =
+            usable_sources_by_peer.iter().cloned().reduce(|common, sources| &common & &sources);
+        let Some(common_sources) = common_sources else {
+            // No peer has a route from a usable address.
             return match ip_known_to_cluster {
                 Some(known_ip) => Ok(known_ip),
                 None => self.choose_without_routes(&own_ips),
@@ -138,7 +141,8 @@ impl HostAddresses {
                 NoOwnAddress::SeveralRoutes(usable_sources_by_peer.into_iter().flatten().collect())
             });
         };
-        // The routes to all peers come first, so that a restart corrects an address that was derived while the network came up.
+        // If every peer has a route, the routes override the known address. So a restart corrects an address that was derived
+        // while the network came up.
         let has_all_routes = usable_sources_by_peer.len() == self.sources_by_peer.len();
         if has_all_routes
             && !common_sources.contains(&known_ip)
@@ -154,6 +158,7 @@ impl HostAddresses {
         if self.sources_of_resolved_peers().any(BTreeSet::is_empty) {
             return Err(NoOwnAddress::NoRoute);
         }
+        // Only the single member of a cluster may change its address without a route to confirm it.
         if self.member_ips.len() > 1 {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
@@ -195,8 +200,9 @@ impl HostAddresses {
     }
 }
 
-/// Returns the only address of the lowest IP version among these.
+/// Returns the only IPv4 address, or the only IPv6 address if there is no IPv4 one. Returns `None` if there are several.
 fn sole_address(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+    // IPv4 sorts before IPv6.
     let first = addresses.first()?;
     let same_version = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4());
     (same_version.count() == 1).then_some(*first)

@@ -66,7 +66,7 @@ pub enum CloseReason {
 
 impl CloseReason {
     /// Returns the application error code of QUIC's `CONNECTION_CLOSE` frame.
-    pub(super) fn code(&self) -> u32 {
+    pub(in crate::quic) fn code(&self) -> u32 {
         match self {
             CloseReason::Shutdown => 0,
             // Earlier releases know from this code that no request was read.

@@ -56,6 +56,7 @@ pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
 
 /// Checks whether the node rejected the connection because of the holder of our certificate, so that a retry is useless.
 pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
+    // The code does not depend on the text.
     let code = CloseReason::Untrusted(String::new()).code();
     matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(code))
 }
@@ -112,7 +113,7 @@ pub(super) struct FrameReader {
     reservation: Option<Reservation>,
     /// Size of the last frame in bytes.
     last_frame_bytes: usize,
-    /// Receives the time at which more of an incomplete frame has last arrived.
+    /// If set, the reader stores here when it last received bytes of an incomplete frame. The cell is `None` until then.
     progressed_at: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
@@ -140,8 +141,9 @@ impl FrameReader {
         FrameReader { reservation: Some(reservation), ..self }
     }
 
-    /// Returns the memory reserved for the last frame, and the frame's size; `None` if memory is not counted. Nothing
-    /// is reserved for a short frame yet.
+    /// Returns the memory reserved for the last frame, and the frame's size in bytes; `None` if memory is not counted.
+    ///
+    /// The reservation is empty for a frame of at most [`UNCOUNTED_BYTES`].
     pub(super) fn take_last_reservation(&mut self) -> Option<(Reservation, usize)> {
         let frame_bytes = self.last_frame_bytes;
         self.reservation.as_mut().map(|reservation| (reservation.split_all(), frame_bytes))
@@ -205,21 +207,23 @@ impl FrameReader {
         let is_ordered = true;
         let read = self.stream.read_chunk(read_bytes_max, is_ordered);
         let has_frame_begun = !self.buffer.is_empty();
-        let read_result = if !has_frame_begun {
-            read.await
-        } else {
+        // A stream may be idle between two frames for any time.
+        let read_result = if has_frame_begun {
             let deadline = *self.chunk_deadline.get_or_insert_with(|| Instant::now() + self.chunk_timeout);
             timeout_at(deadline, read).await.map_err(|_| CloseReason::Stalled(self.chunk_timeout))?
+        } else {
+            read.await
         };
-        let Ok(Some(chunk)) = read_result else { return Ok(false) };
-        let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + chunk.bytes.len() >= CHUNK_BYTES;
+        let Ok(Some(received)) = read_result else { return Ok(false) };
+        // The deadline starts anew with each multiple of `CHUNK_BYTES`.
+        let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + received.bytes.len() >= CHUNK_BYTES;
         if completes_chunk {
             self.chunk_deadline = None;
         }
         if has_frame_begun && let Some(progressed_at) = &self.progressed_at {
             *lock(progressed_at) = Some(Instant::now());
         }
-        self.buffer.extend_from_slice(&chunk.bytes);
+        self.buffer.extend_from_slice(&received.bytes);
         Ok(true)
     }
 }

@@ -65,7 +65,7 @@ pub(in crate::quic) struct NameCache {
 struct CacheEntry {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
-    /// The lookup in progress.
+    /// The signal of the lookup in progress, if there is one. It holds `None` until that lookup has ended.
     pending_result: Option<Signal<Option<LookupResult>>>,
 }
 
@@ -121,13 +121,14 @@ impl NameCache {
     fn look_up(self: &Arc<Self>, name: &PeerName) -> Lookup {
         let mut cache = lock(&self.cache);
         let entry = cache.entry(name.clone()).or_default();
-        // A lookup whose resolver has panicked has ended without being recorded.
+        // If the resolver has panicked, the entry still has its signal, but with a result. A new lookup begins then.
         if let Some(result_signal) = &entry.pending_result
             && result_signal.get().is_none()
         {
             return Lookup { result: result_signal.clone(), cached_addresses: entry.addresses.clone() };
         }
         let result_signal = Signal::new(None);
+        // Dropping the guard publishes its value, so the waiters get this error if the task ends early.
         let mut result_guard =
             result_signal.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
         entry.pending_result = Some(result_signal.clone());

@@ -17,7 +17,7 @@ use crate::base::primitives::{lock, saturating_u32};
 use crate::base::sorted_map::SortedMap;
 use crate::node::Caller;
 
-/// Maximum surplus that a reservation keeps when it shrinks, because each release takes time.
+/// Maximum surplus that a reservation keeps when it shrinks. Releasing it would take the lock of the quota.
 const SLACK_MAX: usize = 1024;
 /// Selects the /64 network of an IPv6 address.
 const IPV6_NETWORK_MASK: u128 = u128::MAX << 64;
@@ -39,7 +39,7 @@ pub(in crate::quic) fn quota_key(caller: Caller, address: IpAddr) -> QuotaKey {
     QuotaKey { caller, address }
 }
 
-/// A limited resource that many holders share.
+/// A limited resource that many holders share. All amounts are in its unit: bytes, requests or connections.
 pub(in crate::quic) struct Quota {
     capacity: usize,
     usage: Mutex<QuotaUsage>,
@@ -50,8 +50,9 @@ pub(in crate::quic) struct Quota {
 #[derive(Default)]
 struct QuotaUsage {
     total_used: usize,
+    /// The share of each holder: the amount that it has reserved.
     by_holder: SortedMap<QuotaKey, usize>,
-    /// Pending reservations, in order of arrival.
+    /// Pending reservations by waiter ID, which is their order of arrival.
     waiters: SortedMap<u64, Waiter>,
     last_waiter_id: u64,
 }
@@ -90,7 +91,7 @@ impl QuotaUsage {
     /// Checks whether this holder may reserve `amount` more, in a quota of this size.
     fn has_capacity(&self, capacity: usize, holder: QuotaKey, amount: usize) -> bool {
         let Some(free_afterwards) = (capacity - self.total_used).checked_sub(amount) else { return false };
-        // Up to half of the quota, no share can be too large.
+        // While at most half of the quota is used, no share can exceed the free rest.
         if self.total_used + amount <= free_afterwards {
             return true;
         }
@@ -141,6 +142,7 @@ struct PendingReservation<'a> {
     holder: QuotaKey,
     amount: usize,
     grant_receiver: oneshot::Receiver<()>,
+    /// Whether the grant has arrived, so that the amount belongs to the [`Reservation`].
     was_received: bool,
 }
 

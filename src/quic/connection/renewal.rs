@@ -26,15 +26,15 @@ use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
     endpoints: Arc<Endpoints>,
-    /// The endpoints of the client of a node, which opens and closes them itself.
+    /// For a node, the endpoints of its client. They are renewed, too, but the client's own reloader adds and releases them.
     client_endpoints: Arc<OnceLock<Arc<Endpoints>>>,
-    /// The files of [`follow`](Self::follow), while that runs.
+    /// The files that [`follow`](Self::follow) polls. The reference is dead unless that future runs.
     watched_files: Arc<Mutex<Weak<AsyncMutex<WatchedFiles>>>>,
-    /// Why the last attempt to load those files has failed.
+    /// Why the last attempt to load the watched files has failed. `None` if it has not.
     last_error: Arc<Mutex<Option<String>>>,
 }
 
-/// Maximum time for which a refused client waits for its files.
+/// Maximum time for which a client whose certificate was refused waits for its files to be read again.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before unusable files are read a second time. A certificate and its key are replaced one after the other.
 const REREAD_DELAY: Duration = Duration::from_millis(100);
@@ -221,7 +221,10 @@ impl CertificateReloader {
 
     /// Reads the files, and renews the endpoints if the credentials have changed.
     async fn load(&self, watched_files: &mut WatchedFiles) -> Result<(), RenewalError> {
-        let Some(read_result) = read_on_thread(watched_files.files.clone()).await else { return Ok(()) };
+        let Some(read_result) = read_on_thread(watched_files.files.clone()).await else {
+            // No thread is available. The next poll tries again.
+            return Ok(());
+        };
         let credentials = read_result?;
         if credentials != watched_files.current_credentials {
             self.renew(&credentials)?;
@@ -237,7 +240,7 @@ impl CertificateReloader {
         lock(&self.endpoints).push(endpoint);
     }
 
-    /// Adds the endpoints of another reloader, which keeps them, too.
+    /// Makes this reloader also renew the endpoints of `other`, which is the reloader of the node's client.
     pub(in crate::quic) fn include_client(&self, other: &CertificateReloader) {
         self.client_endpoints.get_or_init(|| Arc::clone(&other.endpoints));
     }

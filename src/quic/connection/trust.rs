@@ -42,6 +42,7 @@ struct TrustState {
     authorities: Arc<[CertificateDer<'static>]>,
     /// Number of times that the authorities have changed.
     revision: u64,
+    /// The access policy, which contains the revocations.
     policy: Policy,
 }
 
@@ -87,9 +88,15 @@ impl Trust {
         let (_, sender) = holder_of(&chain[0])?;
         let authorities = Arc::clone(&lock(&self.state).authorities);
         let valid_until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(NEVER_EXPIRES);
-        // After a change, the handshake may have used the earlier authorities.
-        let mut peer =
-            TrustedPeer { trust: Arc::clone(self), chain, sender, revision: INITIAL_REVISION, valid_until };
+        // The handshake may have used any earlier authorities. So assume the initial ones: if they have changed since, the
+        // check below verifies the chain again.
+        let mut peer = TrustedPeer {
+            trust: Arc::clone(self),
+            chain,
+            sender,
+            verified_revision: INITIAL_REVISION,
+            valid_until,
+        };
         peer.check().map_err(CloseReason::Untrusted)?;
         Ok(peer)
     }
@@ -108,7 +115,7 @@ pub(in crate::quic) struct TrustedPeer {
     chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) sender: Sender,
     /// Revision of the authorities with which the chain was verified.
-    revision: u64,
+    verified_revision: u64,
     /// Last second since the Unix epoch for which that verification holds.
     valid_until: u64,
 }
@@ -134,7 +141,7 @@ impl TrustedPeer {
     /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
     fn check(&mut self) -> Result<Duration, String> {
         let state = lock(&self.trust.state);
-        // The node decides about the name of a node, because it knows the members.
+        // Whether a revoked name applies to a peer node is left to the local node, which knows the members.
         let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
         let should_check_name = !is_node;
         state
@@ -145,14 +152,14 @@ impl TrustedPeer {
         let revision = state.revision;
         drop(state);
         let now = self.trust.wall_clock.current_time().ok_or("the system has no time")?;
-        if revision != self.revision || now.as_secs() > self.valid_until {
+        if revision != self.verified_revision || now.as_secs() > self.valid_until {
             verify(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
                 format!("the certificate of {} is not accepted: {error}", self.sender.principal)
             })?;
             let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
             self.valid_until =
                 expiries.filter(|expires| *expires >= now.as_secs()).min().unwrap_or(NEVER_EXPIRES);
-            self.revision = revision;
+            self.verified_revision = revision;
         }
         Ok(Duration::from_secs(self.valid_until.saturating_sub(now.as_secs()).saturating_add(1)))
     }

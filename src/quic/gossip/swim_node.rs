@@ -74,7 +74,9 @@ pub struct SwimConfig {
     /// With `None`, the default, the [development CA](development_authority) of this process issues them. The member
     /// can then reach only members in the same process.
     pub credentials: Option<Credentials>,
-    /// All timing settings, of which the two fields in milliseconds override theirs. Defaults to [`Timing::LAN`].
+    /// All timing settings. Defaults to [`Timing::LAN`].
+    ///
+    /// `protocol_period_ms` and `suspect_timeout_ms` override `period` and `suspicion_min`, unless they have their defaults.
     pub timing: Timing,
 }
 
@@ -214,10 +216,13 @@ pub enum SwimNodeError {
 pub struct SwimNode {
     id: NodeId,
     address: SocketAddr,
+    /// Channels to the task that runs the state machine.
     controls: Controls,
+    /// Number of TLS sessions that other members have resumed.
     resumed_sessions: Arc<AtomicU64>,
     gossip: Gossip,
     reloader: CertificateReloader,
+    /// Closes the socket when the member is dropped.
     _port: Port,
 }
 
@@ -237,8 +242,10 @@ impl SwimNode {
         let listening = environment.socket.local_addr().map_err(bind_error)?;
         if config.advertise_addr.is_none() && listening.ip().is_unspecified() {
             let seeds = config.known_peers.clone();
-            let derived_address = spawn_blocking(move || own_address::derive(listening, &seeds, &[])).await;
-            let address = derived_address.map_err(|_| SwimNodeError::Stopped)?.map_err(|reason| {
+            let member_addresses = &[];
+            let derive_address = move || own_address::derive(listening, &seeds, member_addresses);
+            let derived_address = spawn_blocking(derive_address).await.map_err(|_| SwimNodeError::Stopped)?;
+            let address = derived_address.map_err(|reason| {
                 tracing::error!("{reason}");
                 SwimNodeError::Wildcard(listening)
             })?;
@@ -422,12 +429,13 @@ impl core::fmt::Debug for SwimNode {
     }
 }
 
-/// Determines the identity of this member: from its certificate, or from one that is issued here.
+/// Returns the ID, cluster and credentials of this member. The development CA issues credentials if `config` has none.
 fn resolve_identity(
     config: &SwimConfig,
     environment: &Environment,
 ) -> Result<(NodeId, ClusterName, Credentials), SwimNodeError> {
     let cluster: ClusterName = config.cluster.parse()?;
+    // This is `None` for the default of 0.
     let configured_id = NodeId::new(config.node_id);
     if let Some(credentials) = &config.credentials {
         let identity = credentials.identity();
@@ -447,7 +455,7 @@ fn resolve_identity(
     Ok((id, cluster, credentials))
 }
 
-/// Returns the timing, with the two fields in milliseconds applied unless they have their defaults.
+/// Returns `config.timing`, overridden by `protocol_period_ms` and `suspect_timeout_ms` unless they have their defaults.
 fn effective_timing(config: &SwimConfig) -> Timing {
     let suspicion_min = match config.suspect_timeout_ms {
         0 => config.timing.suspicion_min,
@@ -459,15 +467,15 @@ fn effective_timing(config: &SwimConfig) -> Timing {
         probe_timeout: configured_timing.probe_timeout.min(period / 2),
         ..configured_timing
     };
-    let period = Duration::from_millis(config.protocol_period_ms);
-    let has_default_period = period == Timing::LAN.period;
-    // With the default of `protocol_period_ms`, the period of `config.timing` applies if that makes a valid timing.
-    let timing = if has_default_period && configured_timing.validate().is_ok() {
+    let protocol_period = Duration::from_millis(config.protocol_period_ms);
+    let is_protocol_period_default = protocol_period == Timing::LAN.period;
+    let timing = if is_protocol_period_default && configured_timing.validate().is_ok() {
         configured_timing
-    } else if has_default_period && with_period(configured_timing.period).validate().is_ok() {
+    } else if is_protocol_period_default && with_period(configured_timing.period).validate().is_ok() {
+        // `config.timing` becomes valid when its probe timeout is lowered to half of its period.
         with_period(configured_timing.period)
     } else {
-        with_period(period)
+        with_period(protocol_period)
     };
     let has_custom_period = configured_timing.period != Timing::LAN.period;
     if has_custom_period && configured_timing.period != timing.period {

@@ -61,6 +61,7 @@ pub(super) async fn inspect(
     client: &Client,
     settings: Vec<Setting>,
 ) -> Result<Inspection, JoinOutcome> {
+    // Asks the leader for the member that the node would replace, without admitting the node.
     let preview = async |joiner: &JoiningNode| match client.preview(joiner.clone()).await {
         Ok(replaced_member) => Ok(replaced_member),
         Err(TokenError::Refused(refusal)) => Err(JoinOutcome::Refused(refusal)),
@@ -96,6 +97,7 @@ pub(super) async fn inspect(
 }
 
 /// Finds the member whose address is the same in another spelling: a name for an IP address, or a name with its domain.
+/// Of several, it returns the one with the highest ID.
 ///
 /// Other names are never compared: with stale DNS records, those of different hosts can have the same address.
 async fn find_member_by_alias(
@@ -181,6 +183,7 @@ impl ProbeListener {
     ) -> Result<(), super::JoinError> {
         use super::{JoinError, JoinRefusal};
 
+        // If the port is in use and the member to be replaced is not silent, that member presumably still runs here.
         let socket = self.socket.map_err(|error| match &inspection.former {
             Some(replaced_member)
                 if error.kind() == std::io::ErrorKind::AddrInUse

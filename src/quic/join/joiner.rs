@@ -94,8 +94,9 @@ impl JoinConfig {
         result
     }
 
-    /// Has a member [inspect](super::inspection) this node, which listens on `bind` meanwhile. Returns `None` if that member
-    /// is of an earlier release.
+    /// Asks a member for an [inspection](super::inspection) of this node, which listens on `bind` for the member's datagram.
+    ///
+    /// Returns `None` if the member is of a release without inspections.
     #[cfg(feature = "config-base")]
     pub(crate) async fn inspect(
         &self,
@@ -121,9 +122,11 @@ impl JoinConfig {
             let inspection = match exchange::<Result<Inspection, JoinOutcome>>(&connection, &request).await? {
                 Ok(inspection) => inspection,
                 Err(outcome) => {
-                    // An inspection fails with a refusal or a request to wait, and never with a welcome.
-                    Result::<Welcome, JoinError>::from(outcome)?;
-                    return Ok(None);
+                    return match Result::<Welcome, JoinError>::from(outcome) {
+                        Err(error) => Err(error),
+                        // No member answers an inspection with a welcome.
+                        Ok(_welcome) => Ok(None),
+                    };
                 }
             };
             if let Some(listener) = listener {
@@ -151,7 +154,7 @@ impl JoinConfig {
         .await
     }
 
-    /// Signs the join request with the token, for a leader that does not see this node's connection.
+    /// Returns the token's signature of the join request. The leader verifies it, because it does not see this node's connection.
     fn proof(&self, joiner: &JoiningNode) -> Vec<u8> {
         self.token.key_pair().sign(&joiner.statement()).as_ref().to_vec()
     }
@@ -176,6 +179,7 @@ impl JoinConfig {
                 failing_since = Instant::now();
                 has_warned = false;
             }
+            // The cluster may not know a new token yet, or may still count the replaced member as alive.
             let may_be_transient = matches!(
                 error,
                 JoinError::Refused(
@@ -207,6 +211,8 @@ impl JoinConfig {
 
     /// Dials all addresses at once, and returns the first connection. The order changes, so no member is always the
     /// first.
+    ///
+    /// `dial_counter` counts the dials of all attempts, so that each dial gets other random values.
     async fn connect(
         &self,
         environment: &Environment,
@@ -290,6 +296,7 @@ async fn wait_for_close(endpoint: &JoinEndpoint) {
 
 impl Welcome {
     /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
+    /// Each is `None` if the bytes are no such message.
     #[must_use]
     #[doc(hidden)]
     pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {

@@ -64,8 +64,9 @@ impl Clients {
         if other_clients.is_shutting_down {
             return Err(RaftNodeError::Stopped);
         }
+        let ephemeral_port = 0;
         let environment =
-            (self.open_socket)(SocketAddr::new(self.bind_ip, 0)).map_err(EndpointError::from)?;
+            (self.open_socket)(SocketAddr::new(self.bind_ip, ephemeral_port)).map_err(EndpointError::from)?;
         let client = Client::open(&environment, credentials, self.config.clone())?;
         let node_address = self.config.addresses[0].clone();
         client.attach(node_address, node.clone());

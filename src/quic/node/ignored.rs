@@ -12,10 +12,13 @@ use crate::partition::metadata::NodeState;
 use crate::partition::ring::VIRTUAL_NODES;
 use crate::raft::TICK;
 
-/// Time after which a node that has a leader has also registered, and a new cluster has its feature level.
+/// Delay between first knowing a leader and comparing the settings. By then the node has registered, and a new cluster has
+/// its feature level.
 const COMPARISON_DELAY: Duration = Duration::from_secs(10);
 
-/// Returns the warnings that need only the settings. The gossip in `config` needs a certificate, and so may be missing.
+/// Returns the warnings that follow from the settings alone.
+///
+/// `has_gossip` tells whether gossip is enabled. `config.gossip` can be `None` even then, if no certificate was read yet.
 pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     let timing = &config.timing;
@@ -60,8 +63,9 @@ pub(crate) fn warnings(config: &Config, has_gossip: bool) -> Vec<String> {
 pub(crate) struct SettingsComparison {
     /// Whether the settings make the node a voter.
     is_voter: bool,
-    /// The weight, if the node hosts partitions.
+    /// The node's weight in the placement of partitions. `None` if it hosts none.
     weight: Option<u32>,
+    /// The size of the hash ring, if the settings specify one.
     virtual_nodes: Option<u32>,
     /// Time at which the node first knew a leader.
     leader_known_since: Option<Instant>,

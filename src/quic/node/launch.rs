@@ -130,11 +130,12 @@ pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
 #[derive(Default)]
 pub(super) struct OwnerLink {
     /// Completes when the owner is dropped. `None` if the node has no owner.
-    pub(super) owner: Option<oneshot::Receiver<!>>,
+    pub(super) owner_dropped: Option<oneshot::Receiver<!>>,
     /// Temporary directory with the node's data. It is deleted when all nodes that use it have stopped.
     pub(super) _temp_dir: Option<Arc<tempfile::TempDir>>,
     /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) joiners: Option<JoinQueue>,
+    /// The observers that the owner adds to the node. `None` if the node has no owner.
     pub(super) observers: Option<OwnerObservers>,
     /// Measures the file system, if the node has a data directory.
     pub(super) disk_usage: Option<DiskUsage>,
@@ -142,9 +143,9 @@ pub(super) struct OwnerLink {
 
 impl OwnerLink {
     /// Waits until the owner is dropped. Without an owner, this never returns.
-    async fn owner_dropped(&mut self) {
-        match &mut self.owner {
-            Some(owner) => _ = owner.await,
+    async fn wait_for_owner_drop(&mut self) {
+        match &mut self.owner_dropped {
+            Some(owner_dropped) => _ = owner_dropped.await,
             None => core::future::pending().await,
         }
     }
@@ -152,6 +153,8 @@ impl OwnerLink {
 
 impl NodeSettings {
     /// Starts the node on its sockets and its data directory. It stops when its owner is dropped.
+    ///
+    /// `embedded` holds the application's state machine and observer.
     pub(super) fn start_with_owner(
         self,
         mut owner_link: OwnerLink,
@@ -168,12 +171,15 @@ impl NodeSettings {
         let (storage, durable) = open_folder(&folder, &store_owner, salt)?;
         let storage = storage.with_index_bytes(self.index_bytes);
         let gossip = match &config.gossip {
-            Some(gossip) => Some(self.listen(SocketAddr::new(bind.ip(), gossip.address.port()))?),
+            Some(gossip_config) => {
+                Some(self.listen(SocketAddr::new(bind.ip(), gossip_config.address.port()))?)
+            }
             None => None,
         };
+        // From here on, the store waits for a free file descriptor instead of failing.
         folder.begin_service()?;
-        if let Some(stored) = embedded.state_machine().stored() {
-            stored.set_default_directory(data_dir);
+        if let Some(on_disk_state) = embedded.state_machine().stored() {
+            on_disk_state.set_default_directory(data_dir);
         }
         let disk_usage = DiskUsage::start(data_dir.clone());
         owner_link.disk_usage =
@@ -195,7 +201,7 @@ impl NodeSettings {
         self.launch(parts, ThreadWorkers::start, Box::new(tokio::spawn), owner_link, embedded)
     }
 
-    /// Starts the node. `start_workers` puts its store to work, and `spawn` runs its driver.
+    /// Starts the node. `start_workers` starts the workers that access the store, and `spawn` runs the driver.
     pub(super) fn launch<St, W: Workers + Send + 'static>(
         self,
         parts: Parts<St, BoxedClock>,
@@ -213,11 +219,13 @@ impl NodeSettings {
         }
         let Parts { seams: environment, gossip, storage, durable, clock } = parts;
         let (mut handle, inbox_receiver) = inbox();
+        // Inputs from peers get a queue of their own, apart from the requests of callers.
         let input_receiver = handle.separate_inputs();
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", 0);
+        // Some observers need the transport, so they are attached after it has started.
         let attach_observers = embedded.start(&self, seed, durable, clock.now())?;
-        let NodeSettings { config, credentials, connections, recorder, .. } = self;
+        let NodeSettings { config, credentials, connections: connection_limits, recorder, .. } = self;
         let (recorder, recorder_trigger) = match recorder {
             Some(recorder_settings) => {
                 let redaction_key = Key::draw(&mut environment.entropy.stream("flight key", 0));
@@ -228,7 +236,7 @@ impl NodeSettings {
             None => (None, None),
         };
         let settings = TransportSettings {
-            limits: connections,
+            limits: connection_limits,
             timeouts: Timeouts::of_node(config.timing.election_timeout.end),
             recorder: recorder_trigger.clone(),
             joiners: owner_link.joiners.take(),
@@ -254,7 +262,7 @@ impl NodeSettings {
         driver.inputs = input_receiver;
         driver.describe_host(host_describer(&certificate_reloader, &handle, owner_link.disk_usage.take()));
         tracing::info!(address = %config.address, listening = environment.socket.local_addr().ok().map(tracing::field::display), "the node has started");
-        let run_driver = async move { driver.run_until(owner_link.owner_dropped()).await };
+        let run_driver = async move { driver.run_until(owner_link.wait_for_owner_drop()).await };
         let task = spawn(Box::pin(run_driver.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal: certificate_reloader, recorder: recorder_trigger })
     }
@@ -277,17 +285,17 @@ impl NodeSettings {
     }
 }
 
-/// Returns the source of the vitals about the certificates and the disk.
+/// Returns a callback that adds the expiry of certificates and the disk usage to the node's health report.
 fn host_describer(
     certificate_reloader: &CertificateReloader,
     handle: &Handle,
     disk_usage: Option<DiskUsage>,
 ) -> DescribeHost {
     let certificate_reloader = certificate_reloader.clone();
-    let expiries = handle.expiries.clone();
+    let caller_expiries = handle.expiries.clone();
     Box::new(move |vitals| {
         certificate_reloader.fill_vitals(vitals);
-        vitals.caller_expires = expiries.first();
+        vitals.caller_expires = caller_expiries.first();
         if let Some(disk_usage) = &disk_usage {
             disk_usage.fill_vitals(vitals);
         }

@@ -148,18 +148,22 @@ impl RaftConfig {
         for warning in self.warnings(&credentials) {
             tracing::warn!("{warning}");
         }
-        // The address to advertise is derived if the node's entry is a wildcard. It is also derived if there is no entry: the node
-        // would then advertise a loopback address on which it may not even listen.
-        let address_to_derive_from =
-            if self.addresses.contains_key(&self.node_id) { wildcard_address(&config.address) } else { bind };
+        // If this is `Some`, the node derives the address that it advertises, with this port.
+        let port_of_derived_address = if self.addresses.contains_key(&self.node_id) {
+            // Peers cannot dial a wildcard.
+            wildcard_address(&config.address).map(|address| address.port())
+        } else {
+            // Without an entry, the node would advertise a loopback address on which it may not even listen.
+            bind.map(|address| address.port())
+        };
         let bind = match bind {
             Some(bind) => bind,
             None => resolve(&config.address)?,
         };
-        if let Some(address) = address_to_derive_from
-            && address.port() != EPHEMERAL_PORT
+        if let Some(port) = port_of_derived_address
+            && port != EPHEMERAL_PORT
         {
-            derive_address(&mut config, SocketAddr::new(bind.ip(), address.port()))?;
+            derive_address(&mut config, SocketAddr::new(bind.ip(), port))?;
         }
         let mut builder =
             NodeBuilder { recorder: self.recorder, ..NodeBuilder::new(config, bind, data_dir, credentials) };
@@ -203,8 +207,12 @@ fn wildcard_address(name: &PeerName) -> Option<SocketAddr> {
 /// Makes a node advertise the address on which it listens, or a derived one if that is a wildcard.
 fn derive_address(config: &mut Config, listening: SocketAddr) -> Result<(), RaftNodeError> {
     let is_wildcard = listening.ip().is_unspecified();
-    let advertised =
-        if is_wildcard { own_address::derive(listening, &config.peers, &[]) } else { Ok(listening) };
+    let member_addresses = &[];
+    let advertised = if is_wildcard {
+        own_address::derive(listening, &config.peers, member_addresses)
+    } else {
+        Ok(listening)
+    };
     match advertised {
         Ok(address) => {
             tracing::info!(

@@ -88,19 +88,24 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// }
 /// ```
 pub struct RaftNode {
+    /// The node's own client, and those that were opened with other certificates.
     pub(super) clients: Arc<Clients>,
+    /// Sends requests to this node only.
     pub(super) handle: Handle,
+    /// Watch channels for the leader and the members.
     pub(super) watched: Watched,
     pub(super) reachability: watch::Receiver<Reachability>,
     pub(super) reloader: CertificateReloader,
+    /// Writes a flight recording. `None` if the flight recorder is disabled.
     pub(super) recorder: Option<recorder::Trigger>,
+    /// The tasks that must end before the node counts as stopped.
     pub(super) termination: Arc<Termination>,
-    /// Stops the node when it is dropped.
+    /// Dropping this guard stops the node.
     pub(super) owner: Arc<OwnerGuard>,
 }
 
 impl RaftNode {
-    /// Returns the control of this node, which does not keep it running.
+    /// Returns a handle that can stop this node, but does not keep it running.
     pub(crate) fn control(&self) -> NodeControl {
         let clients = Arc::clone(&self.clients);
         let termination = Arc::clone(&self.termination);
@@ -154,6 +159,7 @@ impl RaftNode {
         }
     }
 
+    /// Logs why the node is not ready, and the peers to which it has no connection.
     async fn report_progress(&self, reason: &NotReady) {
         let Some(Reply::Status(status)) = self.handle.request(Caller::Operator, Request::Status).await else {
             return;

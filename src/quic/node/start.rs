@@ -51,7 +51,9 @@ use crate::quic::{
 #[must_use]
 pub struct RaftNodeBuilder {
     config: RaftConfig,
+    /// The address to listen on. With `None`, the node listens on the address that it advertises.
     bind: Option<SocketAddr>,
+    /// With `None`, the caches and queues keep the sizes in `config`, or their defaults.
     budget: Option<MemoryBudget>,
 }
 
@@ -84,6 +86,7 @@ impl RaftNodeBuilder {
     #[inline(never)]
     fn start_boxed(self, state_machine: BoxedMachine) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
         let start = move || {
+            // Only a node whose certificate is from the development CA can issue an operator certificate.
             let operator_source = match self.config.credentials {
                 Some(_) => OperatorSource::None,
                 None => OperatorSource::Development,
@@ -235,9 +238,11 @@ impl RaftNode {
         let client_config = ClientConfig { addresses, timeout: DEFAULT_TIMEOUT };
         let bind_ip = settings.bind.ip();
         let open_socket = Arc::clone(&settings.open_socket);
-        let environment = open_socket(SocketAddr::new(bind_ip, 0))
+        let ephemeral_port = 0;
+        let environment = open_socket(SocketAddr::new(bind_ip, ephemeral_port))
             .map_err(|error| system_error(&format!("cannot listen on {}", settings.bind), error))?;
         let client = Client::open(&environment, &settings.credentials, client_config.clone())?;
+        // A node serves join requests only if it has settings for the joining nodes to inherit.
         let (joiners, join_task) = match settings.shared.take() {
             Some(shared_settings) => {
                 let (queue, task) = join::member::open(client.clone(), shared_settings);
@@ -245,20 +250,20 @@ impl RaftNode {
             }
             None => (None, None),
         };
-        let (owner, owner_dropped) = oneshot::channel();
+        let (owner_guard, owner_dropped) = oneshot::channel();
         let (reachability_tracker, reachability) = reachability::watch();
         let lineage_notifier = LineageNotifier(settings.lineage_sender.take());
         let observers = Some((Meter::default(), (reachability_tracker, lineage_notifier)));
         let owner_link = OwnerLink {
-            owner: Some(owner_dropped),
+            owner_dropped: Some(owner_dropped),
             _temp_dir: temp_dir,
             joiners,
             observers,
             disk_usage: None,
         };
-        let RunningNode { handle, watched, task, renewal, recorder } = start(settings, owner_link)?;
+        let RunningNode { handle, watched, task, renewal: reloader, recorder } = start(settings, owner_link)?;
         client.attach(own_address, handle.clone());
-        renewal.include_client(client.certificate_reloader());
+        reloader.include_client(client.certificate_reloader());
         let clients = Arc::new(Clients::new(client, client_config, bind_ip, open_socket, operator_source));
         let mut tasks = JoinSet::new();
         if let Some(join_task) = join_task {
@@ -269,10 +274,10 @@ impl RaftNode {
             handle,
             watched,
             reachability,
-            reloader: renewal,
+            reloader,
             recorder,
             termination: Arc::new(Termination::new(task, tasks)),
-            owner: Arc::new(Mutex::new(Some(owner))),
+            owner: Arc::new(Mutex::new(Some(owner_guard))),
         })
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Termination {
     result: Arc<OnceLock<Result<(), DriverError>>>,
     /// Whether all [`RunningParts`] have ended.
     has_ended: Signal<bool>,
-    /// Whether the graceful shutdown is complete, once it has begun.
+    /// Whether the graceful shutdown is complete. The cell is empty until one begins.
     has_shut_down: OnceLock<Signal<bool>>,
 }
 

@@ -54,7 +54,7 @@ pub(in crate::quic) struct Admission {
     /// Number of permits that are kept for peers with a validated address.
     reserved_permits: usize,
     failures: Mutex<FailureLimiter>,
-    /// Addresses and reasons that were logged.
+    /// The state of the log's rate limit, for each address and reason that was logged.
     log_throttles: Mutex<SortedMap<(IpAddr, RejectionCause), LogThrottle>>,
 }
 
@@ -62,6 +62,7 @@ pub(in crate::quic) struct Admission {
 pub(in crate::quic) enum HandshakeFailure {
     /// The certificate of this holder has expired.
     Expired(Sender),
+    /// Any other failure or refusal.
     Other,
 }
 
@@ -92,6 +93,8 @@ impl Admission {
     }
 
     /// Carries out a handshake with the configuration that `make_config` returns, or with that of the endpoint for `None`.
+    ///
+    /// `make_config` gets a slot in which its verifier can store the holder of an expired certificate.
     pub(in crate::quic) async fn complete_handshake_with(
         &self,
         incoming: Incoming,
@@ -109,7 +112,10 @@ impl Admission {
             incoming.refuse();
             return Err(HandshakeFailure::Other);
         }
-        if self.handshake_permits.available_permits() <= self.reserved_permits && incoming.may_retry() {
+        // A Retry packet makes the peer prove that it owns its address.
+        let are_only_reserved_permits_left =
+            self.handshake_permits.available_permits() <= self.reserved_permits;
+        if are_only_reserved_permits_left && incoming.may_retry() {
             self.record_rejection(
                 from,
                 RejectionCause::TooManyHandshakes,
@@ -130,7 +136,7 @@ impl Admission {
         };
         let expired_slot = ExpiredPeerSlot::default();
         let connecting = match make_config(Arc::clone(&expired_slot)) {
-            Some(make_config) => incoming.accept_with(make_config),
+            Some(config) => incoming.accept_with(config),
             None => incoming.accept(),
         };
         let error = match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
@@ -166,8 +172,8 @@ impl Admission {
             tracing::debug!(%from, "the peer aborted its handshake: {error}");
             return;
         }
-        // A client that has lost its access must not lock out the others on its host. Anyone can fetch the
-        // certificate of a node.
+        // An expired client counts as no failure, so that it cannot lock out the others on its host. A node's certificate
+        // gets no such exception, because anyone who dials the node receives it and can present it.
         let is_expired_client =
             expired_peer.is_some_and(|peer| !matches!(peer.principal.role(), Caller::Node(_)));
         if is_expired_client {
@@ -203,7 +209,14 @@ impl Admission {
     ) {
         let Some(suppressed_count) = self.log_rejection(from, cause, description) else { return };
         if cause.is_certificate_error() {
-            audit::write(None, Some(from), "connect", Err(&description.to_string()), suppressed_count);
+            let authenticated_sender = None;
+            audit::write(
+                authenticated_sender,
+                Some(from),
+                "connect",
+                Err(&description.to_string()),
+                suppressed_count,
+            );
         }
     }
 
@@ -224,29 +237,30 @@ impl Admission {
     fn pass_log_throttle(&self, from: IpAddr, cause: RejectionCause) -> Option<u64> {
         let now = Instant::now();
         let mut log_throttles = lock(&self.log_throttles);
-        let mut from = from;
-        if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&(from, cause)) {
+        let mut key = (from, cause);
+        if log_throttles.len() >= LOG_THROTTLES_MAX && !log_throttles.contains_key(&key) {
             let oldest = log_throttles
                 .iter()
                 .min_by_key(|(_, log_throttle)| log_throttle.logged_at)
-                .map(|(key, log_throttle)| (*key, log_throttle.logged_at));
+                .map(|(oldest_key, log_throttle)| (*oldest_key, log_throttle.logged_at));
             match oldest {
-                Some((key, logged_at)) if now.duration_since(logged_at) >= LOG_INTERVAL => {
-                    _ = log_throttles.remove(&key)
+                Some((oldest_key, logged_at)) if now.duration_since(logged_at) >= LOG_INTERVAL => {
+                    log_throttles.remove(&oldest_key);
                 }
-                Some(_) | None => from = OTHER_ADDRESSES,
+                Some(_) | None => key = (OTHER_ADDRESSES, cause),
             }
         }
-        if let Some(log_throttle) = log_throttles.get_mut(&(from, cause)) {
-            if now.duration_since(log_throttle.logged_at) < LOG_INTERVAL {
-                log_throttle.suppressed_count += 1;
-                return None;
-            }
-            log_throttle.logged_at = now;
-            return Some(core::mem::take(&mut log_throttle.suppressed_count));
+        let Some(log_throttle) = log_throttles.get_mut(&key) else {
+            // The first occurrence is always logged.
+            log_throttles.insert(key, LogThrottle { logged_at: now, suppressed_count: 0 });
+            return Some(0);
+        };
+        if now.duration_since(log_throttle.logged_at) < LOG_INTERVAL {
+            log_throttle.suppressed_count += 1;
+            return None;
         }
-        log_throttles.insert((from, cause), LogThrottle { logged_at: now, suppressed_count: 0 });
-        Some(0)
+        log_throttle.logged_at = now;
+        Some(core::mem::take(&mut log_throttle.suppressed_count))
     }
 }
 

@@ -38,6 +38,7 @@ enum KeySource {
 }
 
 impl KeySource {
+    /// Generates an Ed25519 key. With a seed, the same `stream_name` always gives the same key.
     fn generate(&self, stream_name: &str) -> Result<KeyPair, CredentialsError> {
         let mut der = PKCS8_ED25519_HEADER.to_vec();
         der.resize(PKCS8_ED25519_HEADER.len() + ED25519_KEY_BYTES, 0);
@@ -84,6 +85,7 @@ const PKCS8_ED25519_HEADER: [u8; 16] =
 #[doc(alias("CA", "CertificateAuthority"))]
 pub struct Authority {
     key_source: KeySource,
+    /// The private key and the certificate chain of this CA.
     issuer: Issuer,
     /// The text of `ca.pem`, which may have other CAs, too.
     certificate_pem: Vec<u8>,
@@ -124,7 +126,8 @@ impl Authority {
     fn with_keys(name: &str, key_source: KeySource) -> Result<Authority, CredentialsError> {
         let key = key_source.generate("authority")?;
         let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let intermediate_cas_max = 0;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(intermediate_cas_max));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name = common_name(&format!("{COMMON_NAME_PREFIX}{name}"));
         params.serial_number = Some(serial_number(key.public_key_raw()));
@@ -165,7 +168,7 @@ impl Authority {
         generated_name(&self.issuer.chain[0])
     }
 
-    /// Returns whether a file has any content but the certificates of generated CAs.
+    /// Returns whether a file is not empty, and contains anything but certificates from [`Authority::generate`].
     #[cfg(feature = "config-base")]
     pub(crate) fn is_foreign(path: &Path) -> bool {
         let has_content = path.metadata().is_ok_and(|metadata| metadata.len() > 0);
@@ -212,7 +215,7 @@ impl Authority {
         self.sign_credentials(certificate_params(&identity)?, &key, identity)
     }
 
-    /// Like [`issue`](Self::issue), for a certificate with a name that expires at the given time, or with this CA.
+    /// Like [`issue`](Self::issue), for a certificate with a name. It expires at the given time, or with this CA if that is earlier.
     ///
     /// # Errors
     ///
@@ -282,7 +285,7 @@ impl Authority {
 
     /// Returns the CA against which to verify the certificate for a token, or `None` if the token pins an unrelated one.
     ///
-    /// `signer_credentials` has the credentials with which the cluster was asked.
+    /// `signer_credentials` are those of the client that has fetched the pending join request from the cluster.
     pub(in crate::quic) fn root_for<'a>(
         &'a self,
         pinned_hash: AuthorityHash,
@@ -296,6 +299,7 @@ impl Authority {
         if self.has_root() {
             return None;
         }
+        // This is an intermediate CA whose root is not in `ca.pem`, so the token may pin that root.
         match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
             Some(root) => names_as_issuer(top_ca, root).then_some(root),
             // The signer does not know the root, but the cluster has accepted its own certificate from this CA.
@@ -303,7 +307,7 @@ impl Authority {
         }
     }
 
-    /// Issues a certificate for a node whose key stays with it. Returns it in DER, followed by the intermediate CAs.
+    /// Issues a certificate for the public key of a joining node. Returns it in DER, followed by the intermediate CAs.
     pub(in crate::quic) fn certify(
         &self,
         node: NodeId,

@@ -29,7 +29,9 @@ pub struct Credentials {
     /// Certificate of the holder, followed by those of the authorities between it and a trusted one.
     pub(in crate::quic) chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) key: PrivateKeyDer<'static>,
+    /// Role and cluster of the holder.
     identity: Identity,
+    /// Name of the holder, and ID of its certificate.
     sender: Sender,
 }
 
@@ -87,6 +89,7 @@ impl Credentials {
         let HolderChain { mut chain, identity, sender } = read_chain(certificate, key)?;
         let is_single_file = authority == certificate;
         if is_single_file {
+            // All certificates after the holder's are trusted CAs. Only the intermediate ones also stay in the chain.
             let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
             chain.extend(intermediates.iter().cloned());
             authorities = [roots, intermediates].concat();
@@ -98,11 +101,12 @@ impl Credentials {
             ));
         }
         let mut keys = read_keys(key)?;
-        // TLS reports a key that does not match.
         let key_index = if keys.len() == 1 {
             0
         } else {
-            keys.iter().position(|key| certifies_key(&chain[0], key)).unwrap_or(0)
+            // If no key matches, use the first: TLS then reports the mismatch.
+            let leaf = &chain[0];
+            keys.iter().position(|candidate| certifies_key(leaf, candidate)).unwrap_or(0)
         };
         Ok(Credentials { authorities, chain, key: keys.swap_remove(key_index), identity, sender })
     }
@@ -171,9 +175,11 @@ impl Credentials {
         self.sender
     }
 
-    /// Removes the CAs from the chain that lead to no trusted one, because the reader of a single file would trust them.
+    /// Removes the CAs from the chain that are neither trusted nor descend from a trusted CA.
+    ///
+    /// [`read`](Self::read) would trust them if these credentials were written to a single file.
     pub(in crate::quic) fn trim_chain(&mut self) {
-        // Like the verifier, this ignores the IDs of keys.
+        // Like the TLS verifier, this compares only names, and not key identifiers.
         let is_issued_by = |certificate: &[u8], issuer: &[u8]| {
             let Some(certificate) = parse(certificate) else { return false };
             let Some(issuer) = parse(issuer) else { return false };
@@ -184,6 +190,7 @@ impl Credentials {
                 intermediate[..] == trusted_ca[..] || is_issued_by(intermediate, trusted_ca)
             })
         };
+        // Extend the trusted CAs by those that they have issued, until none is left to add.
         let mut trusted = self.authorities.clone();
         let mut unchecked = self.chain[1..].to_vec();
         while let Some(position) =
@@ -268,7 +275,9 @@ impl CertificateId {
     ///
     /// Fails if the file cannot be read, or has no such certificate, or several with different keys.
     pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
-        let Sender { principal, certificate } = read_chain(path, path)?.sender;
+        // The file may contain the private key, too.
+        let key_path = path;
+        let Sender { principal, certificate: certificate_id } = read_chain(path, key_path)?.sender;
         let mut ids = BTreeSet::new();
         for certificate in read_certificates(path)? {
             if !is_authority(&certificate)
@@ -285,7 +294,7 @@ impl CertificateId {
                 format!("it has several certificates; name each by its ID: {id_list}"),
             ));
         }
-        Ok((certificate.expect("it was read from a certificate"), principal))
+        Ok((certificate_id.expect("it was read from a certificate"), principal))
     }
 }
 
@@ -299,11 +308,13 @@ struct HolderChain {
 /// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
 fn read_chain(path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
     let mut chain = read_certificates(path)?;
+    // If no certificate has an identity, the first one causes the error below.
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     chain[..=leaf_index].rotate_right(1);
-    // A renewed file may have been appended to the old one.
+    // A renewed certificate may have been appended to the old one. Of those that have a key, use the one that expires last.
     let mut candidate_leaves = take_duplicate_leaves(&mut chain);
     if !candidate_leaves.is_empty() {
+        // Without readable keys, the first certificate stays.
         let keys = read_keys(key_path).unwrap_or_default();
         candidate_leaves.insert(0, chain[0].clone());
         candidate_leaves.retain(|leaf| keys.iter().any(|key| certifies_key(leaf, key)));
@@ -336,7 +347,9 @@ pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool 
     names_as_issuer(certificate, certificate)
 }
 
-/// Returns whether a certificate has the name of `issuer` as its issuer, and also the ID of its key if both have one.
+/// Returns whether `certificate` claims to be issued by `issuer`. This checks no signature.
+///
+/// The names must match, and so must the key identifiers if both certificates have one.
 pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let Some(certificate) = parse(certificate) else { return false };
     let Some(issuer) = parse(issuer) else { return false };

@@ -29,13 +29,16 @@ pub(crate) fn write_file(path: &Path, content: &[u8], visibility: Visibility) ->
 
 /// The next content of a file. Files that belong together are all prepared before the first one is published.
 pub(super) struct StagedFile<'a> {
+    /// The path after all symbolic links are followed.
     target: PathBuf,
     content: &'a [u8],
     method: WriteMethod,
 }
 
 enum WriteMethod {
+    /// Renames this temporary file, which already has the content, over the target.
     Rename(NamedTempFile),
+    /// Overwrites the existing file.
     InPlace(File),
     /// Opening the standard output by its path would lose its offset.
     StandardOutput,
@@ -167,7 +170,7 @@ mod platform {
         {
             fchown(&file, Some(existing_metadata.uid()), Some(existing_metadata.gid()))?;
         }
-        // An empty file that everyone can read is from `touch` or a redirection, and no choice for a key.
+        // An empty file that everyone can read comes from `touch` or a redirection. A key must not inherit its mode.
         let is_world_readable = existing_metadata.mode() & 0o004 != 0;
         let is_placeholder = existing_metadata.len() == 0 && is_world_readable;
         if !is_placeholder {

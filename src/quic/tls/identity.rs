@@ -100,7 +100,8 @@ pub(in crate::quic) fn holder_of(
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
     let mut holders: Vec<(Principal, Identity)> =
         parsed.valid_dns_names().filter_map(parse_dns_name).collect();
-    // Earlier releases ignore most names in upper case, so those must not take precedence over another.
+    // Names are converted to lower case only as a fallback: earlier releases ignore most names in upper case, and must
+    // arrive at the same holder.
     if holders.is_empty() {
         holders
             .extend(parsed.valid_dns_names().filter_map(|name| parse_dns_name(&name.to_ascii_lowercase())));
@@ -109,6 +110,7 @@ pub(in crate::quic) fn holder_of(
     let Some((deciding_principal, identity)) = first_unnamed.or(holders.first()) else {
         return Err(IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect()));
     };
+    // The holder's name is that of the first named principal with the same role and cluster, if there is one.
     let named_holder = holders
         .iter()
         .find(|(principal, its_identity)| principal.name().is_some() && its_identity == identity);
@@ -147,7 +149,7 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
 fn parse_dns_name(name: &str) -> Option<(Principal, Identity)> {
     let (prefix, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
     let is_named = prefix.contains('.');
-    // DNS ignores case, and a name must not escape its restrictions by it.
+    // DNS ignores case, so `Alice` must get the same access rules as `alice`.
     let parsed = if is_named { prefix.to_ascii_lowercase().parse() } else { prefix.parse() };
     let principal: Principal = parsed.ok()?;
     Some((principal, Identity { caller: principal.role(), cluster: cluster.parse().ok()? }))

@@ -62,7 +62,10 @@ impl Issuer {
         key: PrivateKeyDer<'static>,
         mut certificates: Vec<CertificateDer<'static>>,
     ) -> Result<Issuer, IssuerError> {
-        signer_of(&key).ok_or(IssuerError::Key)?;
+        if signer_of(&key).is_none() {
+            return Err(IssuerError::Key);
+        }
+        // Each search below starts from the end, and so finds the match that expires last.
         certificates.sort_by_key(expiry);
         let mut next_position = certificates.iter().rposition(|certificate| certifies_key(certificate, &key));
         let mut chain = Vec::new();
@@ -120,6 +123,7 @@ impl Issuer {
         let expiries = authorities.iter().map(|authority| authority.validity().not_after.to_datetime());
         let earliest_expiry = expiries.fold(params.not_after, Ord::min);
         params.not_after = earliest_expiry.max(params.not_before);
+        // The draft lacks the issuer's name and a signature. Both are filled in below.
         let draft = params.signed_by(
             key,
             &rcgen::Issuer::new(CertificateParams::default(), PlaceholderSigner(algorithm)),
@@ -131,8 +135,9 @@ impl Issuer {
         let signature = signer
             .sign(&certificate_parts[TBS_PART])
             .map_err(|error| CredentialsError::Authority(error.to_string()))?;
+        let signature_bits = signature.len() * 8;
         certificate_parts[SIGNATURE_PART] =
-            yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
+            yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature_bits));
         let intermediates = self.chain.iter().filter(|authority| !is_self_signed(authority)).cloned();
         let chain: Vec<_> =
             [join_der_sequence(&certificate_parts).into()].into_iter().chain(intermediates).collect();
@@ -142,7 +147,7 @@ impl Issuer {
         }
         for usage in usages {
             verify(&chain, root, usage).map_err(|error| {
-                // The details are raw bytes.
+                // Keep only the name of the error, because its details are raw bytes.
                 let error_name: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
                     "peers would reject the certificate ({error_name}); check the name constraints, path lengths, usages and algorithms of \
@@ -164,7 +169,18 @@ fn verify(
     let anchors = [webpki::anchor_from_trusted_cert(root)?];
     let time = UnixTime::since_unix_epoch(Duration::from_secs(expiry(&chain[0]).unwrap_or_default()));
     let algorithms = crypto_provider().signature_verification_algorithms.all;
-    end_entity.verify_for_usage(algorithms, &anchors, &chain[1..], time, usage, None, None)?;
+    let intermediates = &chain[1..];
+    let revocation_options = None;
+    let path_filter = None;
+    end_entity.verify_for_usage(
+        algorithms,
+        &anchors,
+        intermediates,
+        time,
+        usage,
+        revocation_options,
+        path_filter,
+    )?;
     Ok(())
 }
 

@@ -20,8 +20,9 @@ pub(super) struct Floor {
     delivered_bytes: u64,
     /// Bytes of the margin. There is none just after a loss.
     margin_bytes: u64,
-    /// The delivered bytes when the path last showed a queue. More without a queue means that another flow has ended, and the
-    /// floor then doubles.
+    /// Value of `delivered_bytes` when the round-trip time last showed a queue, or `None` if it has not since the last loss.
+    ///
+    /// If the path delivers clearly more without a queue, another flow has ended, and the floor doubles.
     delivered_bytes_when_queued: Option<u64>,
     /// Start of the current round trip.
     round_start: Instant,
@@ -29,6 +30,7 @@ pub(super) struct Floor {
     round_bytes: u64,
     /// Whether the sender had too little data in the current round trip, so that the path may deliver more.
     is_app_limited: bool,
+    /// Time of the last loss, if there was one.
     lost_at: Option<Instant>,
 }
 
@@ -82,7 +84,7 @@ impl Floor {
         if has_queue {
             self.delivered_bytes_when_queued = Some(self.delivered_bytes);
         }
-        // The margin alone gains up to a quarter while another flow stalls for one round trip.
+        // A gain of up to a quarter proves nothing: the margin alone causes it while another flow stalls for one round trip.
         let has_spare_capacity =
             self.delivered_bytes_when_queued.is_some_and(|bytes| bytes + bytes / 4 < self.delivered_bytes);
         self.margin_bytes = if has_spare_capacity {
@@ -94,6 +96,7 @@ impl Floor {
 
     /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
     pub(super) fn on_loss(&mut self, now: Instant) {
+        // A loss clears the margin, and only a round trip after the recovery restores it.
         let is_repeated_loss = self.margin_bytes == 0;
         let eighths = if is_repeated_loss { EIGHTHS_AFTER_REPEATED_LOSS } else { EIGHTHS_AFTER_LOSS };
         *self = Floor {

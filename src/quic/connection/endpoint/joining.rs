@@ -79,15 +79,16 @@ impl Endpoint {
 
     /// Returns the hash of the authority above the certificate of this endpoint.
     ///
-    /// A root comes first, so that a token outlives an intermediate CA.
+    /// A root CA is preferred, so that a token with this hash outlives an intermediate CA.
     pub(in crate::quic) fn own_authority_hash(&self) -> Option<AuthorityHash> {
         let TlsSource { settings, mut credentials } = self.tls_source();
         let mut candidates = core::mem::take(&mut credentials.authorities);
-        candidates.sort_by_key(|authority| !is_self_signed(authority));
+        let is_intermediate = |authority: &CertificateDer<'_>| !is_self_signed(authority);
+        candidates.sort_by_key(is_intermediate);
         for authority in candidates {
             // Verify the chain with this candidate as the only trusted CA.
             credentials.authorities = vec![authority.clone()];
-            if check_chain(&settings.crypto, &*settings.wall, &credentials).is_ok() {
+            if check_chain(&settings.crypto, &*settings.wall_clock, &credentials).is_ok() {
                 return authority_hash(&authority);
             }
         }
@@ -97,9 +98,9 @@ impl Endpoint {
     /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
     pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
         let TlsSource { settings, credentials } = self.tls_source();
-        let TlsSettings { crypto, wall, entropy, .. } = settings;
+        let TlsSettings { crypto, wall_clock, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
-        let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall))
+        let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall_clock))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .ok()?
             .with_no_client_auth()
@@ -108,7 +109,8 @@ impl Endpoint {
         tls.alpn_protocols =
             [INSPECTION_PROTOCOL, JOIN_PROTOCOL_WITH_PROOF, JOIN_PROTOCOL].map(Vec::from).into();
         tls.send_tls13_tickets = 0;
-        let mut config = server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall);
+        let mut config =
+            server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall_clock);
         let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
         transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
@@ -135,7 +137,9 @@ pub(in crate::quic) enum ConnectError {
 
 impl JoinEndpoint {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<JoinEndpoint> {
-        let config = endpoint_config(&secrets(environment.entropy).rng_seed, environment.entropy);
+        // Without credentials, there is no private key from which to derive the key of stateless resets.
+        let reset_secret = secrets(environment.entropy).rng_seed;
+        let config = endpoint_config(&reset_secret, environment.entropy);
         let socket = Arc::clone(&environment.socket);
         let runtime = Arc::clone(&environment.runtime);
         Ok(JoinEndpoint {
@@ -146,7 +150,7 @@ impl JoinEndpoint {
         })
     }
 
-    /// Connects to a member. `dial_number` must differ between calls.
+    /// Connects to a member. `dial_number` seeds the connection ID, so it must differ between calls.
     pub(in crate::quic) async fn connect(
         &self,
         address: SocketAddr,
@@ -155,7 +159,7 @@ impl JoinEndpoint {
         let to_connect_error = |error: &dyn core::fmt::Display| ConnectError::Failed(error.to_string());
         let algorithms = self.environment.crypto.signature_verification_algorithms;
         let verifier = Arc::new(PinnedCaVerifier {
-            authority: self.token.authority,
+            pinned_hash: self.token.authority,
             algorithms,
             rejection: OnceLock::new(),
         });
@@ -174,8 +178,8 @@ impl JoinEndpoint {
         verifier: Arc<PinnedCaVerifier>,
         dial_number: u64,
     ) -> Result<quinn::ClientConfig, CredentialsError> {
-        let Environment { crypto, wall, entropy, .. } = self.environment.clone();
-        let mut tls = rustls::ClientConfig::builder_with_details(crypto, wall)
+        let Environment { crypto, wall: wall_clock, entropy, .. } = self.environment.clone();
+        let mut tls = rustls::ClientConfig::builder_with_details(crypto, wall_clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(tls_error)?
             .dangerous()
@@ -200,7 +204,7 @@ impl JoinEndpoint {
 /// Verifies a node's certificate against the CA that the token pins. The node sends that CA in its chain.
 #[derive(Debug)]
 struct PinnedCaVerifier {
-    authority: AuthorityHash,
+    pinned_hash: AuthorityHash,
     algorithms: WebPkiSupportedAlgorithms,
     /// Receives the reason if the node's certificate is rejected.
     rejection: OnceLock<rustls::Error>,
@@ -216,8 +220,9 @@ impl ServerCertVerifier for PinnedCaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = || {
-            let pinned_ca =
-                intermediates.iter().find(|certificate| authority_hash(certificate) == Some(self.authority));
+            let pinned_ca = intermediates
+                .iter()
+                .find(|certificate| authority_hash(certificate) == Some(self.pinned_hash));
             let mut roots = RootCertStore::empty();
             let end_entity = ParsedCertificate::try_from(end_entity)?;
             roots.add(pinned_ca.ok_or(CertificateError::UnknownIssuer)?.clone())?;

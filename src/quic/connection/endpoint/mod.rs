@@ -52,7 +52,10 @@ pub(in crate::quic) enum EndpointRole {
     /// Dials nodes, and accepts connections from nodes and clients.
     Node,
     /// Dials and accepts members for short exchanges.
-    Gossip { resumed_sessions: Arc<AtomicU64> },
+    Gossip {
+        /// Counts the TLS sessions that other members have resumed.
+        resumed_sessions: Arc<AtomicU64>,
+    },
 }
 
 impl EndpointRole {
@@ -71,8 +74,9 @@ const GOSSIP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const DATAGRAM_RECEIVE_BYTES: usize = 256 * 1024;
 /// Maximum number of bytes in datagrams that wait to be sent. A probe that waits behind many others is useless.
 const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
-/// Maximum number of open streams per member, and of bytes in flight on each of them.
+/// Maximum number of open streams per member.
 const GOSSIP_STREAMS_MAX: u32 = 8;
+/// Maximum number of bytes in flight on one gossip stream.
 const GOSSIP_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of stored TLS sessions with other members.
 const TLS_SESSIONS_MAX: usize = 1024;
@@ -87,7 +91,7 @@ pub(in crate::quic) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Maximum number of bytes that a peer may have in flight on one connection. No lane can take the share of another.
 pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANE_COUNT * STREAM_WINDOW_BYTES;
 /// Maximum number of bytes in flight per connection and direction, for a peer that is not known to be a node. It grows for
-/// a distant client that moves records.
+/// a client with a long round-trip time that produces or consumes records.
 pub(in crate::quic) const CALLER_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Maximum number of a peer's unidirectional streams: one for each lane.
 const LANE_COUNT: u32 = 4;
@@ -199,11 +203,11 @@ pub fn system_entropy() -> io::Result<Seed> {
 #[derive(Clone)]
 struct TlsSettings {
     crypto: Arc<CryptoProvider>,
-    wall: Arc<dyn TimeProvider>,
+    wall_clock: Arc<dyn TimeProvider>,
     entropy: Seed,
     role: EndpointRole,
     timeouts: Timeouts,
-    /// Number of times that the credentials were replaced.
+    /// Number of times that the credentials were replaced. It selects the random stream of initial connection IDs.
     renewal_count: u64,
 }
 
@@ -222,10 +226,13 @@ struct TlsSource {
 pub(in crate::quic) struct Endpoint {
     quinn: quinn::Endpoint,
     client_config: Arc<Mutex<quinn::ClientConfig>>,
+    /// Cache of DNS lookups.
     names: Arc<NameCache>,
+    /// The current credentials and settings, from which further TLS configurations are built.
     tls_source: Arc<Mutex<TlsSource>>,
+    /// The CAs and revocations against which open connections are checked.
     pub(in crate::quic) trust: Arc<Trust>,
-    /// `None` for a client.
+    /// Configuration for incoming connections. `None` for a client.
     acceptor: Arc<Mutex<Option<Acceptor>>>,
     /// Number of times that the certificate was replaced. It grows after the configurations have changed.
     pub(in crate::quic) generation: Signal<u64>,
@@ -274,7 +281,7 @@ impl Endpoint {
 pub(in crate::quic) struct ReloadableEndpoint {
     endpoint: Endpoint,
     identity: Identity,
-    /// Result of [`Credentials::expires`], which parses every certificate.
+    /// Expiry of the credentials in seconds since the Unix epoch. It caches [`Credentials::expires`], which is slow.
     pub(super) expires: Option<u64>,
     tls_settings: TlsSettings,
 }
@@ -303,12 +310,12 @@ impl ReloadableEndpoint {
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
         let mut tls_settings = self.tls_settings.clone();
         tls_settings.renewal_count += 1;
-        check_chain(&tls_settings.crypto, &*tls_settings.wall, credentials)?;
-        let acceptor = acceptor(&tls_settings, credentials)?;
-        let client = client_config(&tls_settings, credentials)?;
+        check_chain(&tls_settings.crypto, &*tls_settings.wall_clock, credentials)?;
+        let acceptor = build_acceptor(&tls_settings, credentials)?;
+        let client_config = client_config(&tls_settings, credentials)?;
         self.endpoint.set_server_config(acceptor.as_ref().map(Acceptor::config));
         *lock(&self.endpoint.acceptor) = acceptor;
-        *lock(&self.endpoint.client_config) = client;
+        *lock(&self.endpoint.client_config) = client_config;
         let previous_credentials =
             core::mem::replace(&mut lock(&self.endpoint.tls_source).credentials, credentials.clone());
         self.endpoint.trust.set_authorities(&credentials.authorities);
@@ -346,7 +353,7 @@ pub(in crate::quic) fn open_with(
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
     let tls_settings = TlsSettings {
         crypto: Arc::clone(&environment.crypto),
-        wall: Arc::clone(&environment.wall),
+        wall_clock: Arc::clone(&environment.wall),
         entropy: environment.entropy,
         role: role.clone(),
         timeouts,
@@ -356,27 +363,20 @@ pub(in crate::quic) fn open_with(
     if !matches!(role, EndpointRole::Gossip { .. }) {
         config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
     }
-    let acceptor = acceptor(&tls_settings, credentials)?;
+    let acceptor = build_acceptor(&tls_settings, credentials)?;
     let server_config = acceptor.as_ref().map(Acceptor::config);
     let socket = Arc::clone(&environment.socket);
     let runtime = Arc::clone(&environment.runtime);
     let quinn = quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)?;
-    let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
+    let client_config = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
     let names = Arc::new(NameCache::new(Arc::clone(&environment.resolver)));
     let tls_source =
         Arc::new(Mutex::new(TlsSource { settings: tls_settings.clone(), credentials: credentials.clone() }));
     let trust =
         Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
     let acceptor = Arc::new(Mutex::new(acceptor));
-    let endpoint = Endpoint {
-        quinn,
-        client_config: client,
-        names,
-        tls_source,
-        trust,
-        acceptor,
-        generation: Signal::new(0),
-    };
+    let endpoint =
+        Endpoint { quinn, client_config, names, tls_source, trust, acceptor, generation: Signal::new(0) };
     let identity = credentials.identity().clone();
     let reloadable = ReloadableEndpoint {
         endpoint: endpoint.clone(),
@@ -420,6 +420,7 @@ fn check_chain(
         .ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
     let end_entity = &credentials.chain[0];
     let intermediates = &credentials.chain[1..];
+    // Every holder dials, and so presents the certificate as a TLS client. Only a node is also a server.
     verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
     let identity = credentials.identity();
     if matches!(identity.caller, Caller::Node(_)) {
@@ -428,8 +429,9 @@ fn check_chain(
         for name in identity.names() {
             let name =
                 ServerName::try_from(name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+            let ocsp_response = &[];
             server_verifier
-                .verify_server_cert(end_entity, intermediates, &name, &[], now)
+                .verify_server_cert(end_entity, intermediates, &name, ocsp_response, now)
                 .map_err(tls_error)?;
         }
     }
@@ -467,18 +469,18 @@ impl Credentials {
 }
 
 /// Builds the configuration for incoming connections. Returns `None` for a client, which accepts none.
-fn acceptor(
+fn build_acceptor(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<Option<Acceptor>, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, role, timeouts, .. } = tls_settings;
+    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, .. } = tls_settings;
     if matches!(role, EndpointRole::Client) {
         return Ok(None);
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(crypto))
         .build()
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
+    let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
         .with_client_cert_verifier(Arc::clone(&verifier))
@@ -488,16 +490,17 @@ fn acceptor(
     tls.send_tls13_tickets = 0;
     if let EndpointRole::Gossip { resumed_sessions } = role {
         let cache = ServerSessionMemoryCache::new(TLS_SESSIONS_MAX);
-        let resumed = Arc::clone(resumed_sessions);
-        tls.session_storage = Arc::new(CountingSessionStore { cache, resumed_sessions: resumed });
+        let resumed_sessions = Arc::clone(resumed_sessions);
+        tls.session_storage = Arc::new(CountingSessionStore { cache, resumed_sessions });
         tls.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
     }
     let tls = Arc::new(tls);
-    let crypto = QuicServerConfig::try_from(Arc::clone(&tls))
+    let quic_tls = QuicServerConfig::try_from(Arc::clone(&tls))
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut config = server_config_with_tokens(crypto, *entropy, Arc::clone(wall));
+    let mut config = server_config_with_tokens(quic_tls, *entropy, Arc::clone(wall_clock));
     let mut transport = transport_config(role, *timeouts);
     if matches!(role, EndpointRole::Node) {
+        // The server widens this window when the peer has proved to be a node.
         transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
     }
     config.transport_config(Arc::new(transport)).migration(false);
@@ -508,8 +511,8 @@ fn client_config(
     tls_settings: &TlsSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall, entropy, role, timeouts, renewal_count } = tls_settings;
-    let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
+    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, renewal_count } = tls_settings;
+    let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
         .with_root_certificates(roots(credentials)?)
@@ -520,8 +523,9 @@ fn client_config(
         EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
         EndpointRole::Gossip { .. } => rustls::client::Resumption::in_memory_sessions(TLS_SESSIONS_MAX),
     };
-    let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut config = quinn::ClientConfig::new(Arc::new(crypto));
+    let quic_tls =
+        QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+    let mut config = quinn::ClientConfig::new(Arc::new(quic_tls));
     config.transport_config(Arc::new(transport_config(role, *timeouts)));
     let connection_ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewal_count)));
     config.initial_dst_cid_provider(Arc::new(move || lock(&connection_ids).generate_cid()));
@@ -595,6 +599,7 @@ impl StoresServerSessions for CountingSessionStore {
     }
 }
 
+/// Returns the trusted CAs of the credentials as trust anchors.
 fn roots(credentials: &Credentials) -> Result<Arc<RootCertStore>, CredentialsError> {
     let mut roots = RootCertStore::empty();
     for authority in &credentials.authorities {
