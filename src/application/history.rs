@@ -161,7 +161,7 @@ pub struct History<V> {
     changes: VecDeque<(Arc<Change<V>>, usize)>,
     /// Sum of those sizes.
     bytes: usize,
-    /// Index up to which changes are unknown or compacted.
+    /// The history is complete after this index. The changes up to it are unknown or compacted.
     kept: LogIndex,
 }
 

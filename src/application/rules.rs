@@ -120,8 +120,10 @@ impl Rules {
         self.name == next.name && self.check(next).is_ok()
     }
 
-    /// Returns the version that a leader with this binary activates next, and whether all members support it. `is_new_cluster`
-    /// means that the cluster has not applied any command yet. A member whose rules are unknown is `None`.
+    /// Returns the version that a leader with this binary activates next, and whether all members support it.
+    ///
+    /// `active` is `None` if the log has activated no version yet. `members` has the rules of each member, or `None` if they
+    /// are unknown. `is_new_cluster` means that the cluster has not applied any command yet.
     pub(crate) fn next(
         &self,
         active: Option<&RulesInForce>,

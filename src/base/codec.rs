@@ -139,7 +139,7 @@ impl bincode::enc::write::Writer for BoundedWriter {
     }
 }
 
-/// Encodes a value into the free memory of `buffer`, which has no content. Values from one buffer share its memory.
+/// Encodes a value into the spare capacity of `buffer`, which must be empty. Values from one buffer share its memory.
 ///
 /// # Panics
 ///
@@ -155,7 +155,7 @@ pub(crate) fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
         .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }
 
-/// Serializes a slice with one copy. By default, serde produces the same encoding byte by byte.
+/// Serializes a slice with one copy, for `serialize_with`. By default, serde produces the same encoding byte by byte.
 pub(crate) fn bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
@@ -211,8 +211,10 @@ pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
     decode_within(bytes, STATE_BYTES_MAX)
 }
 
-/// Decodes a prefix with a limit of `bytes_max`. bincode's limit is part of a decoder's type, so each limit would compile
-/// every `Deserialize` implementation again. Instead, the decoder with the highest limit first uses up the difference.
+/// Decodes a value of at most `bytes_max` bytes from the start of `bytes`, and returns it with its encoded length.
+///
+/// bincode's limit is part of a decoder's type, so each limit would compile every `Deserialize` implementation again. Instead,
+/// there is one decoder with the limit `STATE_BYTES_MAX`, which first counts `STATE_BYTES_MAX - bytes_max` bytes as read.
 fn decode_within<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     bytes_max: usize,

@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
-/// Bytes by which a quiet flow may be ahead of its share. The same number of bytes of its item count in full towards
-/// that item's departure time, so that the small items of all flows leave earlier.
+/// Bytes by which a quiet flow may be ahead of its share.
+///
+/// An item of a quiet flow leaves at `min(end, start + QUIET_BYTES + size / QUIET_DELAY_DIVISOR)`. So a large one still lets
+/// the small items of all flows go first.
 const QUIET_BYTES: u64 = 16 * 1024;
-/// Beyond that, an item of a quiet flow is delayed by only its size divided by this number.
+/// Reduces the weight of an item's size in that formula.
 const QUIET_DELAY_DIVISOR: u64 = 1024;
 
 /// The position of an item in its queue.
@@ -42,7 +44,7 @@ struct Queued<F, T> {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
     items: SortedMap<Turn, Queued<F, T>>,
-    /// Start and serial number of each item.
+    /// Virtual start time and sequence number of each item.
     item_starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     item_counts: SortedMap<F, usize>,
@@ -81,7 +83,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.push_as(flow, bytes, item, may_be_quiet)
     }
 
-    /// Like [`FairQueue::push`], if the caller may know that the flow has a backlog. On a long link, such a flow can look quiet.
+    /// Like [`FairQueue::push`]. Pass `false` for `may_be_quiet` if the flow is known to have a backlog outside this queue,
+    /// because it can look quiet on a long link.
     pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> Turn {
         self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
@@ -113,7 +116,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         // The virtual time never passes the start of an item that still waits.
         let earliest_start = self.item_starts.first().map_or(item_end, |(start, _)| *start);
         self.virtual_time = self.virtual_time.max(item_end.min(earliest_start));
-        // Each item adds at most one flow, so forgetting two keeps up.
+        // Forget flows whose end has passed. Each item adds at most one flow, so forgetting two per item keeps up.
         for _ in 0..2 {
             if let Some(&(end, flow)) = self.flows_by_end.first()
                 && end <= self.virtual_time
@@ -125,7 +128,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         Some(item)
     }
 
-    /// Takes an item before its turn. A flow without other items then owes nothing.
+    /// Takes an item before its turn. If its flow has no other item, the bytes that the flow has used are forgotten.
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
         let (flow, item) = self.remove_item(turn)?;
@@ -152,14 +155,14 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         Some((flow, item))
     }
 
-    /// Counts bytes that a flow has got beyond those of its items. They are free while the queue is empty.
+    /// Counts bytes that a flow has used beyond those of its items. Nothing is counted while the queue is empty.
     pub(crate) fn charge(&mut self, flow: F, bytes: usize) {
         if !self.is_empty() && bytes > 0 {
             self.advance_flow_end(flow, to_u64(bytes));
         }
     }
 
-    /// Gives back bytes of an item that a flow has not got, unless it has another one that waits.
+    /// Credits a flow with bytes that were counted for an item but not used, unless the flow has another item in the queue.
     pub(crate) fn refund(&mut self, flow: F, bytes: usize) {
         if bytes > 0
             && let Some(end) = self.flow_ends.get_mut(&flow)
@@ -171,7 +174,7 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         }
     }
 
-    /// Postpones the end of a flow, and returns it.
+    /// Postpones the virtual end time of a flow by `bytes`, and returns the new end.
     fn advance_flow_end(&mut self, flow: F, bytes: u64) -> u64 {
         let previous_end = self.flow_ends.get(&flow).copied().unwrap_or_default();
         let end = previous_end.max(self.virtual_time).saturating_add(bytes);

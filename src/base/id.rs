@@ -180,7 +180,7 @@ impl PartitionId {
         PartitionId { number: self.number | PartitionId::TOMBSTONE_LOG_BIT, ..self }
     }
 
-    /// Returns the partition to which this ID belongs, if it is that of a [tombstone log](crate::partition::log#tombstones).
+    /// If this is the ID of a [tombstone log](crate::partition::log#tombstones), returns the ID of its partition.
     #[doc(hidden)]
     #[must_use]
     pub fn tombstones_of(self) -> Option<PartitionId> {
@@ -259,6 +259,7 @@ impl PeerName {
     /// Returns the port.
     #[must_use]
     pub fn port(&self) -> u16 {
+        // Parsing has validated the port, so the default is never used.
         self.0.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
     }
 }

@@ -26,7 +26,7 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 /// Number of entries below which a chunk is merged with the one before it, if both fit into one.
 const CHUNK_ENTRIES_MIN: usize = 32;
 
-/// Chunks by a lower bound of their keys.
+/// Chunks by their *chunk key*, which is a lower bound of the keys in the chunk.
 type Chunks<K, V> = SortedMap<K, Arc<SortedMap<K, V>>>;
 
 /// An ordered map whose clones share their entries until one of them is modified.
@@ -129,7 +129,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
             Bound::Included(key) | Bound::Excluded(key) => self.chunk_key_of(key),
             Bound::Unbounded => self.chunks.keys().next(),
         };
-        // An empty map has no first bound, and yields no chunks.
+        // An empty map has no first chunk, and yields nothing.
         let chunks = first_chunk_key
             .into_iter()
             .flat_map(|first_chunk_key| self.chunks.range::<K, _>(first_chunk_key..));

@@ -20,7 +20,7 @@ pub struct Permissions<'a> {
     pub caller: &'a Principal,
     /// Its grants for prefixes. [`names`](Self::names) has the exact ones, and those for producing are omitted.
     pub grants: &'a [Grant],
-    /// The grants from the first one that needs a feature level above [`ACCESS_CONTROL`]. They are kept out of `grants`,
+    /// The rest of its grants, which need a feature level above [`ACCESS_CONTROL`]. They are kept out of `grants`,
     /// where an authorizer would mistake an exact grant for a prefix.
     pub(crate) later_grants: &'a [Grant],
     /// The session of the command, if it has one.
@@ -90,6 +90,7 @@ impl<'a> Permissions<'a> {
         if self.prefixes(access, resource).any(|prefix| name.starts_with(prefix.as_bytes())) {
             return Ok(());
         }
+        // The denial names the topic, because producing is write access to it.
         let resource = if resource == Resource::Produce { Resource::Topic } else { resource };
         Err(self.missing_permission(access, format_args!("{resource} {}", quoted(name))))
     }
@@ -172,7 +173,7 @@ impl Default for Authorizer {
 }
 
 impl Permissions<'_> {
-    /// Returns the verdict of a state machine without rules.
+    /// Returns the denial with which a state machine without an authorizer answers every request.
     pub(crate) fn deny_without_authorizer(&self) -> Result<(), Denial> {
         Err(Denial::new(format!(
             "{} is restricted, and the state machine has no authorizer for this request; add one, or lift the \

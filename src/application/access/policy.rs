@@ -20,6 +20,8 @@ const GRANTS_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 /// Maximum number of revocations.
 const REVOCATIONS_MAX: usize = 16_384;
+/// The side of an edit that adds nothing, or removes nothing.
+const NO_GRANTS: &[Grant] = &[];
 
 /// Something that has lost its access to the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -42,8 +44,8 @@ impl fmt::Display for Revocation {
 
 /// The restrictions and revocations of a cluster. [`Client::policy`](crate::Client::policy) returns them.
 ///
-/// A client without grants of its own has those of `client`, the name of all clients whose certificates have none. If
-/// that has none either, the client is unrestricted. Clones share their memory.
+/// A client without grants of its own inherits those of the principal `client`, which stands for certificates without a
+/// name. If that principal has no grants either, the client is unrestricted. Clones share their memory.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Policy {
     clients: SharedMap<Principal, Arc<ClientGrants>>,
@@ -63,15 +65,15 @@ struct ClientGrants {
 pub enum Change {
     /// Replaces the grants of a client.
     Restrict(Principal, Vec<Grant>),
-    /// Removes them.
+    /// Removes all grants of a client.
     Unrestrict(Principal),
     /// Adds a revocation.
     Revoke(Revocation),
-    /// Removes it.
+    /// Removes a revocation.
     Reinstate(Revocation),
     /// Adds grants to those that a client has or inherits.
     Grant(Principal, Vec<Grant>),
-    /// Removes some of them.
+    /// Removes grants from those that a client has or inherits.
     Withdraw(Principal, Vec<Grant>),
 }
 
@@ -148,7 +150,7 @@ pub enum PolicyError {
 }
 
 impl PolicyError {
-    /// Returns the error for a cluster below a feature level.
+    /// Returns the error for a request that needs the feature level `level`, which the cluster has not reached.
     pub(crate) fn below(level: u16) -> PolicyError {
         if level > ACCESS_CONTROL { PolicyError::LevelTooLow(level) } else { PolicyError::FeatureLevel }
     }
@@ -180,7 +182,7 @@ impl Policy {
         self.clients.get(client).or_else(|| self.clients.get(&unnamed_client))
     }
 
-    /// Returns the grants that a client has or inherits, with some removed and others added.
+    /// Returns the grants that a client has or inherits, with some removed and others added. `None` if it has none to edit.
     fn edited_grants(&self, client: &Principal, added: &[Grant], removed: &[Grant]) -> Option<Vec<Grant>> {
         let mut grants = self.own_or_inherited_grants(client)?.grants.clone();
         grants.retain(|grant| !removed.contains(grant));
@@ -244,9 +246,10 @@ impl Policy {
             Change::Restrict(client, grants) => self.check_grants(client, grants),
             Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
                 self.check_grants(client, grants)?;
-                let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { &[] };
+                let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { NO_GRANTS };
+                // Removing grants cannot exceed a limit, so the check leaves them in.
                 let resulting_grants =
-                    self.edited_grants(client, added, &[]).ok_or(PolicyError::Unrestricted)?;
+                    self.edited_grants(client, added, NO_GRANTS).ok_or(PolicyError::Unrestricted)?;
                 self.check_grants(client, &resulting_grants)
             }
             Change::Revoke(revocation)
@@ -282,8 +285,8 @@ impl Policy {
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Restrict(client, grants) => self.restrict(client, grants.clone()),
-            Change::Grant(client, grants) => self.edit(client, grants, &[]),
-            Change::Withdraw(client, grants) => self.edit(client, &[], grants),
+            Change::Grant(client, grants) => self.edit(client, grants, NO_GRANTS),
+            Change::Withdraw(client, grants) => self.edit(client, NO_GRANTS, grants),
             Change::Unrestrict(client) => _ = self.clients.remove(client),
             Change::Revoke(revocation) => _ = self.revoked.insert(*revocation, ()),
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
@@ -297,7 +300,7 @@ impl Policy {
     }
 
     fn restrict(&mut self, client: &Principal, mut grants: Vec<Grant>) {
-        // `Permissions` and `split_off` cut the grants where a later feature level begins.
+        // `Permissions::new` and `split_off` rely on this order to split the grants by feature level.
         grants.sort_by_key(Grant::level);
         let is_unrestricted = Grant::cover_all_resources(&grants);
         self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));

@@ -69,7 +69,7 @@ impl Range {
     /// Returns the range with `prefix` prepended to each of its keys.
     #[must_use]
     pub fn within(self, prefix: &[u8]) -> Range {
-        let prefixed = |prefixed: &[u8]| Bytes::from([prefix, prefixed].concat());
+        let prefixed = |key: &[u8]| Bytes::from([prefix, key].concat());
         let end = match self.end {
             End::Alone => End::Alone,
             End::Before(end) => End::Before(prefixed(&end)),
@@ -129,7 +129,7 @@ impl Range {
         let length = match &self.end {
             End::Alone => self.start.len(),
             End::Open => 0,
-            // The last key of a range of a prefix has that prefix, but the key after it differs in the last byte.
+            // In the range of a prefix, all keys share the whole start, although the exclusive end does not.
             End::Before(_) if *self == Range::prefix(self.start.clone()) => self.start.len(),
             End::Before(end) => self.start.iter().zip(end).take_while(|(a, b)| a == b).count(),
         };

@@ -18,7 +18,7 @@ use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
-/// Lowest key that sorts after all system keys.
+/// Lowest key that sorts after all system keys. They begin with `rivven/`, and `0` follows `/` in ASCII.
 const SYSTEM_KEYS_END: &[u8] = b"rivven0";
 
 impl KeyValue {
@@ -71,8 +71,9 @@ impl KeyValue {
             *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
-        // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read
-        // a single key to find out whether there was a transaction, and rely on index 0 if there was none.
+        // Before the first transaction, `read_index` is 0 by default and no key is deleted, so the page is valid at the index of
+        // its latest write. A scan with a limit of 1 is exempt: clients use it to find out whether there was a transaction, and
+        // rely on index 0 if there was none.
         if !self.has_history() && limit > 1 {
             page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(read_index, LogIndex::max);
         }
@@ -130,7 +131,7 @@ impl KeyValue {
         for change in changes_in_range {
             let mut change = change.clone();
             if answer_bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
-                // All changes of a command are in one answer, but the earlier values may not fit into it.
+                // The answer is full. It ends between two commands. Until then, the changes omit their previous values.
                 if let Some(previous) = changes.last()
                     && previous.at < change.at
                 {
@@ -171,6 +172,7 @@ impl KeyValue {
         let is_in_first_part = move |key: &Key| !excludes_system_keys || key[..] < *SYSTEM_PREFIX.as_bytes();
         let from_start = self.keys.from(Bound::Included(&range.start()[..]));
         let before_system = from_start.take_while(move |(key, _)| is_in_first_part(key));
+        // Without the exclusion, the first part is the whole range.
         let after_system = if excludes_system_keys {
             Some(self.keys.from(Bound::Included(SYSTEM_KEYS_END.max(range.start()))))
         } else {

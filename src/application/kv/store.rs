@@ -59,10 +59,11 @@ pub struct KeyValue {
     pub(super) keys: SharedMap<Key, VersionedEntry>,
     /// `None` before the first transaction.
     pub(super) transaction_state: Option<TransactionState>,
-    /// `None` before the first command at feature level [`SYSTEM_KEYS`].
+    /// Summary of the changes that the history has dropped. `None` before the first command at feature level [`SYSTEM_KEYS`].
     pub(super) last_changes: Option<LastChanges>,
     /// Size of all keys and values.
     pub(super) bytes: usize,
+    /// Keeps the changes of a command that was too large for the history, so that watches still see them.
     pub(super) oversized_command: OversizedCommand,
 }
 
@@ -86,7 +87,7 @@ pub(super) struct TransactionState {
     /// Index of the last command.
     pub(super) last_index: LogIndex,
     pub(super) history: History<Entry>,
-    /// Ephemeral keys, ordered by session.
+    /// The set of ephemeral keys, each as the ID of its session and the key.
     pub(super) ephemeral_keys: SharedMap<(LogIndex, Bytes), ()>,
 }
 
@@ -167,6 +168,7 @@ impl StateMachine for KeyValue {
             self.enable_key_versions();
         }
         let answer = match Transaction::decode(command) {
+            // It is not a transaction, but a command on a single key.
             None => match codec::decode_borrowed::<BorrowedCommand<'_>>(command) {
                 Ok(command) => self.execute(context, &command).encode(),
                 Err(_) => Answer::Malformed.encode(),
@@ -228,7 +230,8 @@ impl StateMachine for KeyValue {
 
     /// Answers a [`Query`]. Any other bytes are treated as a key, whose value is returned as [`Answer::Value`].
     fn query(&self, query: &[u8]) -> Bytes {
-        self.query_again(query, LogIndex::default())
+        let unchanged_until = LogIndex::default();
+        self.query_again(query, unchanged_until)
     }
 
     fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {

@@ -119,7 +119,7 @@ fn set_if(expected: Option<&'static str>, value: &'static str) -> Command {
 fn deleting_a_missing_key_records_no_change() {
     let mut map = KeyValue::default();
     map.record_command_index(LogIndex::new(1));
-    assert_eq!(map.set(Bytes::from_static(b"missing"), None), None);
+    assert_eq!(map.set_or_delete(Bytes::from_static(b"missing"), None), None);
     assert_eq!(map.transaction_state.as_ref().unwrap().history.len(), 0);
 }
 

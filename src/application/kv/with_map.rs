@@ -18,9 +18,9 @@ use crate::base::primitives::{to_u64, to_usize};
 const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
 /// Size of the field after that prefix, which holds the length of the store's part.
 const LENGTH_PREFIX_BYTES: usize = 8;
-/// Index of the last change of a state machine that was restored. It counts as recent.
+/// Stands for the unknown index of the last change of a restored state machine. It is later than any index that a watch has seen.
 const ALWAYS_RECENT_INDEX: LogIndex = LogIndex::new(u64::MAX);
-/// An index that no history has compacted.
+/// An index that no history has compacted, so that `changed_keys` returns `None` for it only if it is not implemented.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 
 /// Runs the built-in key-value store next to your own state machine, on the same Raft log.
@@ -63,7 +63,7 @@ enum Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// Routes a command or a query. `machine_payload` is what follows the prefix, if the bytes have it.
+    /// Routes a command or a query. If `bytes` have the prefix of the user's state machine, `machine_payload` is the rest.
     fn of(
         first_versions: FirstVersions,
         version: u16,
@@ -277,7 +277,12 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             Destination::Store(query) => self.store.waits_for(query),
             Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
-                Some(own_query(if self.machine_reports_changed_keys() { &prefix } else { &[] }))
+                if self.machine_reports_changed_keys() {
+                    Some(own_query(&prefix))
+                } else {
+                    // `changed_keys` reports the bare prefix for every change of such a state machine.
+                    Some(own_query(&[]))
+                }
             }
         }
     }
@@ -287,9 +292,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if self.last_machine_change > after {
             match self.machine.changed_keys(after) {
                 Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
-                // Its history does not reach back so far.
+                // The history of the user's state machine does not reach back to `after`.
                 None if self.machine_reports_changed_keys() => return None,
-                // All waiting queries of such a state machine wait for the bare prefix.
+                // The state machine reports no keys, so all of its waiting queries wait for the bare prefix.
                 None => keys.push(Bytes::from_static(OWN_QUERY_PREFIX)),
             }
         }
@@ -330,6 +335,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
         let Some(machine_bytes_max) = bytes.checked_sub(self.store.snapshot_bytes_min()) else {
+            // The store alone is larger.
             return Some(true);
         };
         if self.has_machine(self.version) {
@@ -424,7 +430,7 @@ struct DecodedParts {
     machine: Option<Decoded>,
 }
 
-/// Splits a snapshot into the decoded store and the bytes of the user's state machine.
+/// Splits a snapshot into the decoded store and the bytes of the user's state machine. A part that it lacks is `None`.
 fn split_snapshot(
     snapshot: &[u8],
     has_store: bool,

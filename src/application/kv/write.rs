@@ -185,6 +185,7 @@ impl KeyValue {
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         let counts_key_versions = self.counts_key_versions();
+        // Below feature level `INDEXES`, every key has the index 0.
         let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
         let mut previous_length = None;
         let update_entry = |versioned: &mut VersionedEntry| {
@@ -214,6 +215,7 @@ impl KeyValue {
         let index = state.last_index;
         let existing = Key::find(&self.keys, &key);
         let created = existing.map_or(index, |versioned| versioned.entry.created);
+        // An absent key has version 0.
         let old_version = existing.map_or(0, |versioned| versioned.version);
         let new_entry =
             new_value.map(|NewValue { value, session }| Entry { value, created, modified: index, session });
@@ -248,7 +250,7 @@ impl KeyValue {
         old_entry
     }
 
-    /// Returns the session that a system key stays attached to when any client overwrites it.
+    /// Returns the session that a system key stays attached to when any client overwrites it. `None` for any other key.
     fn retained_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let keeps_session =
             context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());

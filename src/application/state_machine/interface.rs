@@ -352,7 +352,7 @@ pub trait StateMachine {
         None
     }
 
-    /// Returns what else a flight recording has. Only a replay implements this.
+    /// Returns the source of the recorded results that no other method returns. Only the replay of a flight recording has one.
     #[doc(hidden)]
     fn replay(&self) -> Option<&dyn Replay> {
         None
@@ -365,7 +365,9 @@ pub trait StateMachine {
     }
 }
 
-/// The results in a flight recording that a node does not get from one call of [`StateMachine`]. Each method takes the next.
+/// The results in a flight recording that a node does not get from one call of [`StateMachine`].
+///
+/// Each call of a method consumes the next recorded result.
 pub trait Replay {
     /// Returns the answer to a command, a timer, the end of a session or a new version.
     fn change(&self) -> Bytes;
@@ -377,7 +379,7 @@ pub trait Replay {
     /// The recorded denial.
     fn verdict(&self) -> Result<(), Denial>;
 
-    /// Returns the numbers of the waiting queries that a change has released.
+    /// Returns the numbers of the waiting queries that a change of the state has woken.
     fn released(&self) -> Vec<u64>;
 }
 

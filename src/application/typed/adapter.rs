@@ -21,9 +21,9 @@ use crate::base::codec;
 use crate::base::features::DEPTH_LIMIT;
 use crate::base::id::LogIndex;
 
-/// Limit on the nesting below feature level [`DEPTH_LIMIT`]. Releases without a limit overflowed a stack of 8 MiB before it.
+/// Limit on the nesting below feature level [`DEPTH_LIMIT`]. Releases without a limit overflowed a stack of 8 MiB at a lower depth.
 const LEGACY_DEPTH_MAX: usize = 1 << 18;
-/// Bytes of stack for each byte of a command that needs that limit.
+/// Bytes of stack for each byte of a command that is decoded with `LEGACY_DEPTH_MAX`.
 const LEGACY_STACK_PER_BYTE: usize = 4096;
 const LEGACY_STACK_BYTES_MIN: usize = 16 << 20;
 const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
@@ -39,10 +39,12 @@ const LEGACY_STACK_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone, Debug)]
 pub struct Typed<T> {
     state: T,
+    /// The active version.
     version: u16,
     /// Whether the state comes from a snapshot in bincode, of a version for which this binary has chosen CBOR.
     is_converted: bool,
-    /// Whether the last check of this version found a [`SnapshotFormat`]. The next one then needs no clone of the state.
+    /// Whether the last verified snapshot of this version was in a [`SnapshotFormat`], and not in a custom encoding. Verifying
+    /// the next snapshot then needs no clone of the state.
     has_builtin_format: Arc<AtomicBool>,
 }
 
@@ -100,6 +102,7 @@ impl<T: Replicated> Typed<T> {
         core::mem::swap(self, loaded);
     }
 
+    /// Applies a command that begins with the version that it needs, after its prefixes have been removed.
     fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         let Ok((needed_version, version_length)) = codec::decode_prefix::<u16>(command) else {
             return Ok(encode(&CommandResult::<()>::Malformed));
@@ -121,6 +124,7 @@ impl<T: Replicated> Typed<T> {
         }
     }
 
+    /// Applies a command, which is `None` if it could not be decoded.
     fn apply_decoded(&mut self, context: &Context, command: Option<T::Command>) -> Result<Bytes, ApplyError> {
         let Some(command) = command else { return Ok(encode(&CommandResult::<()>::Malformed)) };
         Ok(CommandResult::Answer(self.state.try_apply(context, command)?).encode())
@@ -151,7 +155,8 @@ impl<T: Replicated> Typed<T> {
     }
 }
 
-/// A later version might decode the request by the time that it is applied, so it is not passed on.
+/// Returns the denial of a request that cannot be decoded. It must not pass unchecked, because a later version might decode it
+/// by the time that it is applied.
 fn undecodable() -> Denial {
     Denial::new(
         "this node cannot decode the request, so it cannot check its permissions; it is for another state machine, or for a later version of this one",

@@ -15,7 +15,7 @@ pub(super) type Chunk<K, V> = Vec<(K, V)>;
 pub struct SortedMap<K, V> {
     /// The chunks before the last one. None of them is empty.
     pub(super) leading_chunks: Vec<Chunk<K, V>>,
-    /// It is separate, so that a small map needs only one allocation. It may be empty.
+    /// The chunk with the greatest keys, which may be empty. It is separate, so that a small map needs only one allocation.
     pub(super) last_chunk: Chunk<K, V>,
     pub(super) length: usize,
 }
@@ -23,7 +23,9 @@ pub struct SortedMap<K, V> {
 /// The position of an entry, or the end of a chunk.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Position {
+    /// Index of the chunk. The last chunk has the index `leading_chunks.len()`.
     pub(super) chunk: usize,
+    /// Index within that chunk.
     pub(super) index: usize,
 }
 
@@ -199,8 +201,9 @@ impl<K, V> SortedMap<K, V> {
         upper.leading_chunks = self.leading_chunks.split_off(position.chunk);
         upper.last_chunk = mem::take(&mut self.last_chunk);
         if position.index > 0 {
-            let rest = upper.chunk_mut(0).split_off(position.index);
-            self.last_chunk = mem::replace(upper.chunk_mut(0), rest);
+            // `key` is inside a chunk, whose entries before `key` stay in this map.
+            let upper_entries = upper.chunk_mut(0).split_off(position.index);
+            self.last_chunk = mem::replace(upper.chunk_mut(0), upper_entries);
         }
         for chunk_index in 0..=upper.leading_chunks.len() {
             upper.length += upper.chunk(chunk_index).len();
@@ -209,9 +212,10 @@ impl<K, V> SortedMap<K, V> {
         upper
     }
 
-    /// Returns the position of a key, or the position at which it belongs. Only the last chunk has one at its end.
+    /// Returns `Ok` with the position of a key, or `Err` with the position at which it belongs. That is the end of a chunk
+    /// only for the last chunk.
     ///
-    /// The searches of the standard library would instantiate several more functions for each map.
+    /// The binary searches of the standard library would instantiate several more functions for each map.
     pub(super) fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
         K: Borrow<Q>,
@@ -247,7 +251,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        // The admitted entries begin where those that the bound leaves out end.
+        // The entries from `key` on begin at the end of those below `key`, and likewise for an exclusive bound.
         match bound {
             Bound::Included(key) => self.end_position(Bound::Excluded(key)),
             Bound::Excluded(key) => self.end_position(Bound::Included(key)),
@@ -374,7 +378,7 @@ fn split_point(chunk_length: usize, index: usize, map_length: usize) -> Option<u
     if chunk_length < CHUNK_CAPACITY_MIN || chunk_length < chunk_capacity(map_length) {
         return None;
     }
-    // Ascending keys leave full chunks behind.
+    // An append starts a new chunk instead of halving this one, so that ascending keys fill their chunks completely.
     Some(if index == chunk_length { chunk_length } else { chunk_length / 2 })
 }
 

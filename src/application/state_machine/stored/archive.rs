@@ -29,6 +29,7 @@ use crate::base::id::LogIndex;
 const BACKUP_FILE_ID: u64 = 0;
 const CORRUPT_JOURNAL_MESSAGE: &str = "its journal is corrupt";
 
+/// One part of a backup.
 #[derive(Debug, Deserialize, Serialize)]
 enum Part {
     /// Revision of the rows.
@@ -50,13 +51,14 @@ enum Part {
 /// A view of a database, and how far it was read.
 pub(crate) struct Archive {
     reader: Arc<Reader>,
-    /// The node's snapshot, if its log does not lead to the rows.
+    /// The revision of the node's snapshot, if its log does not lead to the rows. It is taken for the first part.
     anchor: Option<Revision>,
-    /// Number of calls before the next record.
+    /// Number of calls before the next record to be read. They were read already, or the backup does not need them.
     passed_call_count: u64,
     next_stage: Stage,
 }
 
+/// What an archive reads next.
 #[derive(Clone)]
 enum Stage {
     Head,
@@ -73,7 +75,7 @@ impl Archive {
         Ok(catch_failure(|| self.read_part(chunk_bytes))?.map(|part| seal(&part).into()))
     }
 
-    /// Returns whether the node has taken the view away, so that an error is not the database's.
+    /// Returns whether the node has taken the view away. An error of `next_part` then does not mean that the database failed.
     pub(crate) fn is_dropped(&self) -> bool {
         self.reader.is_dropped()
     }
@@ -131,7 +133,9 @@ impl Archive {
         journal::record_after(&**self.reader.view()?, call_count)
     }
 
-    /// Skips the records that end at or before a log index, by bisection. A corrupt record is harmless if a later one is skipped, too.
+    /// Skips the records that end at or before a log index, by bisection.
+    ///
+    /// A corrupt record is harmless if an intact one after it is skipped, too, since the backup then needs neither.
     fn skip_to(&mut self, index: LogIndex) -> DatabaseResult<()> {
         let mut search_end = self.reader.revision.call_count;
         let mut is_last_skipped_intact = true;
@@ -205,7 +209,7 @@ impl Restorer {
                 }
                 Part::File(chunk) => engine.restore_file(&chunk)?,
             }
-            // The next snapshot that this state machine gets may be any.
+            // The restored rows need not belong to the history of the next snapshot that this state machine gets.
             engine.position.distrust();
             Ok(())
         });
@@ -218,7 +222,9 @@ impl Engine {
         if !self.space.is_user_directory {
             return Err("the backup has the file of a database, which needs `Stored::directory`".into());
         }
-        if !self.receive_file(None, chunk)? {
+        let source_node = None;
+        let is_stored = self.receive_file(source_node, chunk)?;
+        if !is_stored {
             return Err(match self.incoming.missing_bytes {
                 Some(missing_bytes) => format!(
                     "the backup needs {missing_bytes} more bytes, so add space or move the database away"
@@ -228,6 +234,7 @@ impl Engine {
             });
         }
         if self.is_installing() {
+            // A successful installation writes an anchor, which makes the database trusted again.
             self.position.distrust();
             if let Err(error) = self.install_spool() {
                 // No later start may install a file that the database has refused.
@@ -243,18 +250,20 @@ impl Engine {
 }
 
 impl DatabaseHandle {
-    /// Opens everything that a stopped node needs of the database, which is positioned at the node's snapshot. Its log ends at `last_index`.
+    /// Opens an archive for the backup of a stopped node, whose snapshot has been restored and whose log ends at `last_index`.
     pub(crate) fn archive(&self, last_index: LogIndex) -> Result<Archive, CallError> {
         self.run_guarded(|engine| match engine.find_gap(last_index)? {
             None => Archive::open(engine, engine.position.revision().call_count),
-            Some(_) => Ok(Archive {
+            // The log does not lead to the rows, so the backup gets an anchor instead of records.
+            Some(_gap) => Ok(Archive {
                 anchor: Some(engine.position.revision()),
                 ..Archive::open(engine, engine.header.head.call_count)?
             }),
         })
     }
 
-    /// Opens everything that a node with a snapshot at this index needs, unless the database is not at the applied index.
+    /// Opens an archive with the rows, and the records after `snapshot_index`. Returns `None` unless the node's position is
+    /// the head of the database.
     pub(crate) fn archive_after(&self, snapshot_index: LogIndex) -> Result<Option<Archive>, CallError> {
         let open_archive = |engine: &mut Engine| {
             if !engine.is_at_head() {
@@ -288,7 +297,7 @@ impl DatabaseHandle {
                 return Ok(());
             }
             let Some(importer) = &mut engine.importer else { return Ok(()) };
-            // An import can fail, and a file is not replaced within a transaction.
+            // Replacing a file cannot be rolled back, so a failed import would lose the old state.
             if engine.settings.copy_method == CopyMethod::File && engine.header.head.call_count > 0 {
                 return Err("an import needs an empty database; move this one away".into());
             }
@@ -301,7 +310,7 @@ impl DatabaseHandle {
         })
     }
 
-    /// Replaces everything by the initial data and the importer's state, for a backup from before the state was on disk.
+    /// Replaces the rows and the journal by the initial data and the importer's state, for the backup of a state in memory.
     pub(crate) fn reset(&self) -> Result<(), DatabaseError> {
         let is_import = self.lock().import_phase == ImportPhase::Loaded;
         let result = self.run_guarded(|engine| {
@@ -309,8 +318,11 @@ impl DatabaseHandle {
             if engine.settings.copy_method == CopyMethod::Rows {
                 engine.begin_copy(Revision::default(), FIRST_VERSION, Duration::ZERO, None)?;
                 engine.initialize()?;
-            } else if !engine.replace_with_empty_file()? {
-                return Err("it is still being read".into());
+            } else {
+                let is_emptied = engine.replace_with_empty_file()?;
+                if !is_emptied {
+                    return Err("it is still being read".into());
+                }
             }
             let import_phase = core::mem::take(&mut engine.import_phase);
             if import_phase == ImportPhase::Loaded

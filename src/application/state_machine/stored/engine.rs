@@ -1,11 +1,14 @@
 //! Applies calls to a database in batches, and answers those that it already contains from its journal.
+//!
+//! A *call* is a command, a timer, the end of a session, a new version or a recovery. The *head* is the revision of the
+//! database's rows. The *position* is the revision that the node's log has reached, which is lower during a replay.
 
 use core::time::Duration;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::database::{Database, DatabaseResult, JournalChange};
+use super::database::{Database, DatabaseResult, JournalChange, View};
 use super::error::DatabaseError;
 use super::import::{AnyDatabase, ImportPhase, Importer, STATE_IN_MEMORY_ERROR};
 use super::incoming::IncomingTransfer;
@@ -28,9 +31,9 @@ use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
 
-/// Size of the commits after which one is synced, in bytes. It bounds the stall of a sync, and what a crash loses.
+/// Total size of the unsynced commits that triggers a sync, in bytes. It bounds the stall of a sync, and what a crash loses.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Least allowance of a reader, in bytes. Otherwise it is the size of the journal.
+/// Lower bound of a reader's allowance, in bytes. The allowance is the configured size of the journal, if that is larger.
 const READER_ALLOWANCE_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// Maximum number of old records that one commit deletes.
 const TRIMMED_RECORDS_MAX: usize = 256;
@@ -50,7 +53,7 @@ pub(super) struct Engine {
     pub(super) settings: Settings,
     /// The header, including the open transaction.
     pub(super) header: Header,
-    /// Version of the state machine at the head, if the database has recorded it.
+    /// Version of the state machine at the head. `None` if the database has not recorded it, or that record is corrupt.
     pub(super) recorded_version: Option<u16>,
     /// Cluster time at the head, or zero if the database has not recorded it.
     pub(super) head_time: Duration,
@@ -65,12 +68,13 @@ pub(super) struct Engine {
     pub(super) durable_snapshot_index: LogIndex,
     /// Whether this process began with a forced recovery, whose snapshot becomes durable only with the node's first write.
     pub(super) began_with_recovery: bool,
-    /// Whether a snapshot has a revision other than the empty one, which all clusters share.
+    /// Whether the node has a snapshot with at least one call. Only such a snapshot tells its cluster from others.
     pub(super) has_nonempty_snapshot: bool,
     pub(super) incoming: IncomingTransfer,
     /// Whether this process has looked for the spool of an earlier one.
     pub(super) has_loaded_spool: bool,
     pub(super) space: Space,
+    /// `None` unless the database was opened with `Stored::open_with_import`, and after the import.
     pub(super) importer: Option<Box<dyn Importer>>,
     pub(super) import_phase: ImportPhase,
     /// Time of the last tick. There is about one a second.
@@ -115,7 +119,7 @@ impl Engine {
             Ok(database_error) => *database_error,
             Err(error) => DatabaseError::from(CallError::new(error)),
         })?;
-        // A new database contains the position before the first call.
+        // A new database has no gap: its head and the node's position are both before the first call.
         if engine.header.phase == Phase::Complete && engine.header.head == Revision::default() {
             engine.position.on_gap_checked(None);
         }
@@ -126,13 +130,7 @@ impl Engine {
     pub(super) fn load(&mut self) -> DatabaseResult<()> {
         let view = self.committed_view()?;
         let Some((_, sealed_header)) = view.journal(HEADER_RECORD)? else {
-            let mut has_rows = false;
-            view.rows_as(FIRST_VERSION, None, &mut |_, _| {
-                // The scan ends at the second row.
-                let is_first = !has_rows;
-                has_rows = true;
-                is_first
-            })?;
+            let has_rows = has_rows(&**view)?;
             drop(view);
             if has_rows {
                 return Err(DatabaseError::NotEmpty.into());
@@ -182,7 +180,7 @@ impl Engine {
 
     /// Commits the open transaction and drops the database, which jobs that are still running would keep open.
     pub(super) fn close(&mut self) {
-        // The log has these calls, too.
+        // An error loses nothing, because the Raft log also has the calls of the open transaction.
         let _ = self.run_guarded(|engine| engine.commit(SyncMode::IfDue));
         self.readers.revoke_all();
         self.transfer_source.receivers.clear();
@@ -200,7 +198,8 @@ impl Engine {
             return Err(failure.clone());
         }
         catch_failure(|| work(self)).map_err(|mut failure| {
-            if self.space.release_ballast() {
+            let is_disk_full = self.space.release_ballast();
+            if is_disk_full {
                 failure = CallError::new(format!(
                     "{failure} (the disk is full: restart the node, and delete data or add space)"
                 ));
@@ -219,8 +218,8 @@ impl Engine {
         if revision.call_count > 0 {
             self.has_nonempty_snapshot = true;
         }
+        // `run_guarded` stores any error in `failure`, where the node finds it later.
         if is_trusted && revision != self.header.head {
-            // The node finds an error through the handle.
             let _ = self.run_guarded(Engine::write_anchor);
         } else if is_trusted {
             // The snapshot replaces the log entries from which a restart would repeat the unsynced calls.
@@ -232,7 +231,7 @@ impl Engine {
     pub(super) fn write_anchor(&mut self) -> DatabaseResult<()> {
         self.commit(SyncMode::IfDue)?;
         self.position.trust();
-        // The last snapshot may not be durable yet.
+        // The last snapshot may not be durable yet, so the anchor also names the position before it.
         self.anchored_snapshots = vec![self.position.revision_before_snapshot(), self.position.revision()];
         let anchor = Anchor {
             snapshots: self.anchored_snapshots.clone(),
@@ -272,12 +271,13 @@ impl Engine {
         self.recorded_version.unwrap_or(self.position.snapshot_version())
     }
 
-    /// Returns whether the rows are those of the node's revision.
+    /// Returns whether the database is usable, and the node's position is its head, so that no call remains to be replayed.
     pub(super) fn is_at_head(&self) -> bool {
         self.position.is_usable() && self.position.revision() == self.header.head
     }
 
-    /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded.
+    /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded, and
+    /// records that the backup has used it.
     pub(super) fn active_importer(&mut self) -> Result<&mut dyn Importer, RestoreError> {
         if self.import_phase != ImportPhase::Off
             && let Some(importer) = &mut self.importer
@@ -304,18 +304,25 @@ impl Engine {
             self.position.advance_to(self.header.head);
             return Ok(answer);
         }
-        self.next_journaled_call()?;
+        self.read_journaled_calls()?;
         self.position.replay(&call)
     }
 
     /// Returns the call that follows the node's revision in the journal.
     pub(super) fn next_journaled_call(&mut self) -> DatabaseResult<Option<&Call>> {
+        self.read_journaled_calls()?;
+        Ok(self.position.next_journaled_call())
+    }
+
+    /// Reads the calls that follow the node's revision from the journal, unless some from the last read remain.
+    fn read_journaled_calls(&mut self) -> DatabaseResult<()> {
         if self.position.next_journaled_call().is_none() {
             let view = self.view()?;
             let calls = journal::calls_after(&**view, &self.header, self.position.revision())?;
+            // If the journal lacks the revision, no call follows it, and the replay reports the mismatch.
             self.position.set_journaled_calls(calls.unwrap_or_default());
         }
-        Ok(self.position.next_journaled_call())
+        Ok(())
     }
 
     /// Returns the next deadline. During a replay, only a timer that is the next call has one.
@@ -346,7 +353,8 @@ impl Engine {
         self.space.record_write(call.length());
         let transaction = self.transaction.get_or_insert_with(|| OpenTransaction::new(previous_head));
         transaction.push(call);
-        // The pages that a deletion frees are not reusable in the same transaction, and the leader may have counted on them.
+        // Commit early if space is short: the pages that a deletion frees are not reusable in the same transaction, and the
+        // leader may have counted on them.
         if transaction.is_full() || self.space.needs_sync() {
             self.commit(SyncMode::IfDue)?;
         }
@@ -374,7 +382,8 @@ impl Engine {
         self.commit_with_journal(changes, sync)
     }
 
-    /// Commits the open transaction together with the header. Nothing else commits.
+    /// Commits the database's transaction together with these changes of the journal and the header. No other function
+    /// calls [`Database::commit`].
     pub(super) fn commit_with_journal(
         &mut self,
         mut changes: Vec<JournalChange>,
@@ -418,6 +427,7 @@ impl Engine {
     /// Returns the deletions of the oldest records, if the journal is too long and no restart or receiver needs them.
     pub(super) fn trim_journal(&mut self) -> DatabaseResult<Vec<JournalChange>> {
         let target_bytes = if self.space.must_trim_journal() { 0 } else { self.settings.journal_bytes };
+        // One trim deletes only about `TRIMMED_BYTES_MAX`, even if the journal stays above its target.
         let journal_bytes_max = target_bytes.max(self.header.journal_bytes.saturating_sub(TRIMMED_BYTES_MAX));
         let mut deletions = Vec::new();
         self.transfer_source.receiver_blocking_trim = None;
@@ -428,7 +438,7 @@ impl Engine {
             if record_number >= self.header.head.call_count {
                 break;
             }
-            // A corrupt record is of no use to any node.
+            // A restart replays the records after the durable snapshot. A corrupt record is useless, so it is deleted.
             let is_after_snapshot = unseal::<Record>(&sealed_record)
                 .is_some_and(|record| record.end.index > self.durable_snapshot_index);
             if is_after_snapshot {
@@ -449,7 +459,7 @@ impl Engine {
         Ok(deletions)
     }
 
-    /// Returns whether a receiver needs the oldest record. Drops those for which the journal has grown too long.
+    /// Drops the receivers for which the journal has grown too long. Returns whether a remaining one needs the oldest record.
     fn retain_for_receivers(&mut self, oldest_record_number: u64) -> bool {
         let allowance = self.allowance();
         let retained_bytes = self.header.journal_bytes;
@@ -503,7 +513,7 @@ impl Engine {
         Ok(self.readers.register(purpose, reader, self.space.usable_bytes()))
     }
 
-    /// Takes all views away before the state is replaced. Returns whether the last read has returned.
+    /// Takes all views away before the state is replaced. Returns `false` while a read in progress still holds a view.
     pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
         self.commit(SyncMode::IfDue)?;
         self.position.on_replacing_state();
@@ -513,7 +523,8 @@ impl Engine {
         Ok(self.views.are_all_closed())
     }
 
-    /// Deletes everything, in order to copy the rows of a revision. The next commit records that.
+    /// Deletes all rows and the journal, in order to copy the rows of the revision `head`. The next commit records that a
+    /// copy is in progress. `source` is `None` for a backup.
     pub(super) fn begin_copy(
         &mut self,
         head: Revision,
@@ -546,6 +557,17 @@ impl Engine {
         self.header.phase = phase;
         self.commit_with_journal(Vec::new(), SyncMode::IfDue)
     }
+}
+
+fn has_rows(view: &dyn View) -> DatabaseResult<bool> {
+    let mut has_rows = false;
+    view.rows_as(FIRST_VERSION, None, &mut |_, _| {
+        // The scan ends at the second row.
+        let continues_scan = !has_rows;
+        has_rows = true;
+        continues_scan
+    })?;
+    Ok(has_rows)
 }
 
 /// Runs `work`, and returns the message of its error or its panic.

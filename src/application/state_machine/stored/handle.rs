@@ -32,13 +32,14 @@ const CHUNKS_PER_ROUND: usize = 16;
 pub(crate) struct Maintenance {
     pub(crate) now: Instant,
     pub(crate) feature_level: u16,
-    /// Index of its durable snapshot.
+    /// Index of the node's durable snapshot.
     pub(crate) checkpoint: LogIndex,
-    /// Whether the first write of its process is durable.
+    /// Whether the node's first write since its start is durable.
     pub(crate) is_first_write_durable: bool,
-    /// If it does not know that the database has its state, the last index of its log.
+    /// The last index of the node's log, against which the round checks the database for a gap. `None` if the node knows
+    /// that there is none.
     pub(crate) check_up_to_index: Option<LogIndex>,
-    /// A message from the source of a transfer.
+    /// The source of a transfer, and a message from it.
     pub(crate) chunk: Option<(NodeId, Bytes)>,
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct Maintenance {
 pub(crate) struct Round {
     pub(crate) report: Report,
     pub(crate) resources: Resources,
-    /// The request for the next chunk.
+    /// The encoded request for the next chunk of a transfer.
     pub(crate) request: Bytes,
 }
 
@@ -71,10 +72,12 @@ pub struct DatabaseUsage {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Resources {
     pub(crate) usage: DatabaseUsage,
+    /// Whether the disk counts as full.
     pub(crate) is_full: bool,
-    /// Length of the longest command that a full disk accepts.
+    /// Length of the longest command that the full disk accepts. `None` if the disk is not full.
     pub(crate) command_limit: Option<u64>,
-    /// The [cost](super::disk_cost) of the commands that may follow before the next round, if there is a limit.
+    /// Limit on the total [cost](super::disk_cost) of the commands before the next round, in bytes. `None` if the free space
+    /// is unknown.
     pub(crate) window: Option<u64>,
     /// The free space below which the disk counts as full, in bytes.
     pub(crate) reserve: u64,
@@ -84,7 +87,7 @@ pub(crate) struct Resources {
     pub(crate) missing_bytes: Option<u64>,
     /// Bytes of an unfinished copy that are on the disk.
     pub(crate) copied_bytes: u64,
-    /// Whether the next round has work that needs no chunk.
+    /// Whether the round has made progress with a complete spool, so that the next round has work without a new chunk.
     pub(crate) has_more: bool,
 }
 
@@ -99,7 +102,8 @@ pub(crate) struct Report {
     pub(crate) size: u64,
     /// The node from which the database is being copied.
     pub(crate) source: Option<NodeId>,
-    /// If the chunk was of use, its length and the time that it takes at the rate limit.
+    /// The length of the stored chunk in bytes, and the delay that the rate limit demands after it. `None` if no chunk has
+    /// advanced the transfer.
     pub(crate) stored: Option<(u64, Duration)>,
     /// Next deadline of the state machine, if the database was checked.
     pub(crate) deadline: Option<Duration>,
@@ -119,7 +123,7 @@ impl DatabaseHandle {
         lock(&self.0)
     }
 
-    /// Runs `work`. Its error is final: every later call returns it, too.
+    /// Runs `work` under the engine's lock. Its error is final: every later call returns it, too.
     pub(super) fn run_guarded<T>(
         &self,
         work: impl FnOnce(&mut Engine) -> DatabaseResult<T>,
@@ -199,10 +203,11 @@ impl DatabaseHandle {
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.commit_and_read(|engine| engine.plan_read(options, &request))?;
         let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
-        // A later view may not have the row that cannot be read.
+        // After a failed read, release the receiver's view: a later one may no longer have the unreadable row.
         let chunk = catch_failure(|| plan.read(&request, options.bytes))
             .inspect_err(|_| self.lock().transfer_source.on_unreadable(options.to))?;
         let chunk_length = chunk.bytes.len();
+        // An offset beyond the end belongs to another chunk, so start this one from its beginning.
         let offset = if request.offset < chunk_length { request.offset } else { 0 };
         let fragment = Fragment {
             offset,
@@ -258,11 +263,12 @@ impl Engine {
         let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
         let has_dropped_readers = self.drop_readers_over_allowance();
         let must_sync = has_dropped_readers || (is_out_of_space && self.views.can_release_pages());
-        // A database that has not been checked may belong to another cluster.
+        // Do not trim a database that has not passed the check for a gap: it may belong to another cluster.
         let deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
         if must_sync || !deletions.is_empty() {
             self.commit_with_journal(deletions, SyncMode::forced_if(must_sync))?;
         }
+        // The unused space in the files counts only while the disk is short of space, and is then measured afresh.
         self.space.reusable_bytes = 0;
         if self.space.must_trim_journal() {
             self.measure_reusable()?;
@@ -294,14 +300,16 @@ impl Engine {
         }
         if report.gap.is_some() {
             if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
-                // The source is not the reason for the wait. Report an empty chunk, so that the node keeps that source.
+                // The transfer waits for this node. Report an empty chunk as progress, so that the node keeps its source.
                 report.stored = Some((0, TICK));
-            } else if let Some((source, chunk)) = chunk
-                && self.receive(source, &chunk)?
-            {
-                let transfer_nanos =
-                    length_of(&chunk).saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1);
-                report.stored = Some((length_of(&chunk), Duration::from_nanos(transfer_nanos)));
+            } else if let Some((source, chunk)) = chunk {
+                let has_made_progress = self.receive(source, &chunk)?;
+                if has_made_progress {
+                    let chunk_bytes = length_of(&chunk);
+                    let transfer_nanos =
+                        chunk_bytes.saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1);
+                    report.stored = Some((chunk_bytes, Duration::from_nanos(transfer_nanos)));
+                }
             }
             for _ in 0..CHUNKS_PER_ROUND {
                 resources.has_more = self.install_next_chunk()?;
@@ -309,14 +317,14 @@ impl Engine {
             report.gap = self.find_gap(last_index)?;
         }
         self.position.on_gap_checked(report.gap);
-        // The node acknowledges entries from now on, so a crash must not take the state away again.
+        // Once the database is usable, the node acknowledges entries, so a crash must not take the state away again.
         self.commit(SyncMode::forced_if(self.position.is_usable()))?;
         if self.position.is_usable() {
             self.position.trust();
             self.discard_spool()?;
             self.incoming = IncomingTransfer::default();
             if self.is_at_head() {
-                // Below feature level 6, a copy does not name its version.
+                // Below feature level 6, a copy does not name its version. The rows have at least that of the snapshot.
                 self.recorded_version = self.recorded_version.max(Some(self.position.snapshot_version()));
             }
             self.clean_up()?;

@@ -45,7 +45,8 @@ pub(super) struct Revision {
 
 impl Revision {
     pub(super) fn after_call(self, call: &Call) -> Revision {
-        // The tag tells the kinds of calls apart. No session has the ID 0, or one of the three highest IDs.
+        // The tag tells the kinds of calls apart in the hash. The end of a session uses the session's ID, and the other kinds
+        // use numbers that no session has: 0, and the three highest.
         let (kind_tag, command) = match &call.kind {
             CallKind::Command(command) => (0, &command[..]),
             CallKind::SessionEnd(session) => (session.value(), &[][..]),
@@ -63,6 +64,7 @@ impl Revision {
 /// A call that changes a database, with its context.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Call {
+    // The first six fields are those of its `Context`.
     pub(super) index: LogIndex,
     pub(super) time: Duration,
     session: Option<LogIndex>,
@@ -112,8 +114,7 @@ impl Call {
 
     /// Returns its approximate length in a record.
     pub(super) fn length(&self) -> usize {
-        let command_bytes =
-            if let CallKind::Command(command_bytes) = &self.kind { command_bytes.len() } else { 0 };
+        let command_bytes = if let CallKind::Command(command) = &self.kind { command.len() } else { 0 };
         command_bytes + self.answer.len() + CALL_OVERHEAD_BYTES
     }
 }
@@ -125,6 +126,7 @@ pub(super) struct Header {
     pub(super) head: Revision,
     /// Number of calls before the first one in the journal.
     pub(super) base_call_count: u64,
+    /// Total size of the records with calls.
     pub(super) journal_bytes: u64,
     /// Size of the rows when they were last measured, plus that of all calls since then.
     pub(super) rows_bytes: u64,
@@ -136,7 +138,8 @@ pub(super) enum Phase {
     /// The rows are those of the head.
     #[default]
     Complete,
-    /// The rows up to this key are there. The others are being copied from this node, or from a backup.
+    /// The rows up to and including `after_key` have arrived. The others are being copied from the node `source`, or from a
+    /// backup if that is `None`.
     Copying { after_key: Option<Bytes>, source: Option<NodeId> },
     /// The header is corrupt.
     Corrupt,
@@ -214,7 +217,7 @@ pub(super) fn unseal_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option
     codec::decode_state(value).ok()
 }
 
-/// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
+/// Reads the record that contains the call with the number `call_count + 1`. Returns `None` if it is missing or corrupt.
 pub(super) fn record_after(view: &dyn View, call_count: u64) -> DatabaseResult<Option<Record>> {
     let Some((_, bytes)) = view.journal(call_count.saturating_add(1))? else { return Ok(None) };
     let Some(record) = unseal::<Record>(&bytes) else { return Ok(None) };
@@ -237,7 +240,9 @@ pub(super) fn leads_to_head(
     Ok(false)
 }
 
-/// Returns the next calls after a revision: none at the head, and `None` if the journal does not contain that revision.
+/// Returns the calls after `position`, up to the end of their record.
+///
+/// The list is empty if `position` is the head. Returns `None` if the journal does not contain that revision.
 pub(super) fn calls_after(
     view: &dyn View,
     header: &Header,

@@ -28,6 +28,7 @@ pub(super) const NOT_FORWARDED_MESSAGE: &str =
 
 impl StateMachine for Stored {
     fn stored(&self) -> Option<&Stored> {
+        // A node calls this at its start, which shows that every wrapper forwards it.
         self.is_registered_with_node.store(true, Ordering::Relaxed);
         Some(self)
     }
@@ -57,6 +58,7 @@ impl StateMachine for Stored {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
+        // The engine stores an error, and the node finds it through the handle.
         self.handle.run_guarded(Engine::next_deadline).unwrap_or_default()
     }
 
@@ -152,7 +154,7 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Makes a call. If its method cannot return an error, the node finds that through the handle.
+    /// Makes a call. The engine also stores its error for the node, so the methods that cannot return one may ignore it.
     fn call(&self, context: &Context, kind: CallKind) -> Result<Bytes, CallError> {
         self.handle.run_guarded(|engine| engine.execute_or_replay(Call::new(context, kind)))
     }

@@ -44,11 +44,11 @@ pub(super) struct Request {
     pub(super) receiver_state: ReceiverState,
     /// Number of calls in the revision that the receiver needs.
     pub(super) needed_call_count: u64,
-    /// Lowest version whose calls it can make.
+    /// Lowest version of the state machine that the receiver's binary supports.
     pub(super) lowest_version: u16,
     /// Number of bytes of the next chunk that have arrived.
     pub(super) offset: usize,
-    /// `None` in format 1.
+    /// The receiver's copy method, which follows the encoded request in format 2. `None` in format 1.
     #[serde(skip)]
     pub(super) method: Option<CopyMethod>,
 }
@@ -123,7 +123,9 @@ pub(super) struct FileChunk {
 /// The file of one view. Two views of the same revision can differ in their bytes.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) struct FileId {
+    /// Random number that the source has given to this copy.
     pub(super) id: u64,
+    /// Length of the whole file in bytes.
     pub(super) length: u64,
     /// Length of each chunk but the last.
     pub(super) chunk_bytes: u64,

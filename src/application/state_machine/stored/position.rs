@@ -22,7 +22,9 @@ pub(super) struct ReplayPosition {
     revision_before_snapshot: Revision,
     /// Version of the state machine in that snapshot.
     snapshot_version: u16,
+    /// Whether the database is known to contain `revision`.
     is_usable: bool,
+    /// Whether the database is known to belong to the same history as the node's log.
     is_trusted: bool,
     on_mismatch: OnMismatch,
     /// Calls after `revision` that were read from the journal.
@@ -148,7 +150,7 @@ impl ReplayPosition {
         }
     }
 
-    /// Lets a forced recovery skip the calls that the journal lacks. With a `gap`, that is all of them.
+    /// Lets a forced recovery skip the calls that the journal lacks. With a `gap`, it skips every call.
     pub(super) fn allow_skipping(&mut self, gap: Option<StateGap>) {
         self.on_mismatch = if gap.is_some() { OnMismatch::Skipping } else { OnMismatch::Skip };
     }

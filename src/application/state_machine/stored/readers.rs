@@ -4,6 +4,8 @@
 //! reader costs its source as much as is written meanwhile. A fixed limit would keep a large state from ever being copied.
 //! Instead, a reader has an *allowance*, and earns one more byte for each byte that it reads, up to the size of the state. A
 //! reader that is faster than the writers is never dropped, and a stuck one is dropped early.
+//!
+//! To *drop* a reader here means to take its view away with [`Reader::revoke`]. The value lives on, and its reads fail.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -41,12 +43,12 @@ pub enum DatabaseReader {
     Transfer(NodeId),
 }
 
-/// What may happen while a reader has its view.
+/// The limits beyond which a reader is dropped. Both count from the time at which it got its view.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     /// Bytes of new journal records.
     pub(super) bytes: u64,
-    /// Loss of disk space.
+    /// Bytes by which the usable disk space may shrink.
     pub(super) lost_space_bytes: u64,
 }
 
@@ -65,7 +67,9 @@ pub(super) struct Reader {
     /// Cluster time at that revision.
     pub(super) time: Duration,
     pub(super) deadline: Deadline,
+    /// `None` once the reader is dropped.
     view: Mutex<Option<Arc<OpenView>>>,
+    /// Bytes that it has read so far.
     read_bytes: AtomicU64,
     /// Size of the whole state, which limits the credit that reading earns.
     state_bytes: AtomicU64,
@@ -140,6 +144,7 @@ impl Reader {
     }
 }
 
+/// What the engine remembers of a reader, without keeping it alive.
 struct Registration {
     purpose: DatabaseReader,
     reader: Weak<Reader>,
@@ -149,7 +154,7 @@ struct Registration {
     written_bytes_at_start: u64,
     /// Usable disk space when the reader began.
     usable_bytes_at_start: Option<u64>,
-    /// Time of the first round of maintenance since then.
+    /// Time of the first round of maintenance after the reader began, from which a query's timeout counts. `None` until then.
     first_round_at: Option<Instant>,
 }
 
@@ -165,6 +170,7 @@ pub(super) struct Readers {
     registrations: Vec<Registration>,
     /// Bytes of the journal records that this process has written.
     pub(super) written_bytes: u64,
+    /// Number of readers that this process has dropped because they retained too much.
     pub(super) dropped_count: u64,
     /// The last reader that was dropped, until a round of maintenance reports it.
     pub(super) unreported_drop: Option<DatabaseReader>,

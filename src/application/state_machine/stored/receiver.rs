@@ -3,6 +3,8 @@
 //! Calls go straight into the database, which stays whole. A copy goes into the [spool](super::spool) while there is a state to
 //! keep and space for both. Otherwise rows replace the old ones in place, and a file makes the node empty its database first. If
 //! the space would not suffice even so, the transfer pauses and the old state stays.
+//!
+//! The `receive_*` functions return whether the transfer has made progress. In all functions, a `source` of `None` is a backup.
 
 use core::time::Duration;
 
@@ -22,34 +24,25 @@ use crate::base::id::NodeId;
 /// Shortest and longest backoff of a transfer that lacks space.
 const BACKOFF_TICKS_MIN: u32 = 2;
 const BACKOFF_TICKS_MAX: u32 = 32;
+/// The `freed_bytes` of a write that replaces nothing.
+const NOTHING_FREED: u64 = 0;
 
 impl Engine {
     /// Returns the request for the next chunk.
     pub(super) fn next_request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
         let mut needed_call_count = self.position.revision().call_count;
-        let receiver_state = match (&self.incoming.spool, &self.header.phase) {
-            _ if self.incoming.backoff_ticks_left > 0 => ReceiverState::OutOfSpace,
-            _ if let Some(estimate) = &self.incoming.estimate => {
-                ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
-            }
-            (Some(spool), _) if spool.completed_for_snapshot.is_some() => {
-                // The source releases its view, and keeps the calls for later.
+        let receiver_state = if self.incoming.backoff_ticks_left > 0 {
+            ReceiverState::OutOfSpace
+        } else if let Some(estimate) = &self.incoming.estimate {
+            ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
+        } else if let Some(spool) = &self.incoming.spool {
+            if spool.completed_for_snapshot.is_some() {
+                // Asking for no further calls lets the source release its view, and keep the calls for later.
                 needed_call_count = spool.revision.call_count;
-                ReceiverState::Complete(spool.revision)
             }
-            (Some(spool), _) => match &spool.content {
-                SpoolContent::Rows(after_key) => ReceiverState::Rows(spool.revision, after_key.clone()),
-                SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
-            },
-            (None, Phase::Copying { after_key, .. }) => {
-                ReceiverState::Rows(self.header.head, after_key.clone())
-            }
-            (None, Phase::Complete) if self.incoming.wants_copy => ReceiverState::Nothing,
-            // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
-            (None, Phase::Complete) if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
-                ReceiverState::Complete(self.header.head)
-            }
-            (None, Phase::Complete | Phase::Corrupt) => ReceiverState::Nothing,
+            state_of_spool(spool)
+        } else {
+            self.state_of_database(gap)
         };
         let copy_method = self.settings.copy_method;
         let can_send_method = copy_method == CopyMethod::File || feature_level >= COPY_METHODS;
@@ -64,10 +57,25 @@ impl Engine {
         .encode()
     }
 
+    /// Returns what a receiver without a spool reports. `Nothing` makes the source begin a copy.
+    fn state_of_database(&self, gap: Option<StateGap>) -> ReceiverState {
+        match &self.header.phase {
+            Phase::Copying { after_key, .. } => ReceiverState::Rows(self.header.head, after_key.clone()),
+            Phase::Complete if self.incoming.wants_copy => ReceiverState::Nothing,
+            // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
+            Phase::Complete if matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
+                ReceiverState::Nothing
+            }
+            Phase::Complete => ReceiverState::Complete(self.header.head),
+            Phase::Corrupt => ReceiverState::Nothing,
+        }
+    }
+
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
-        if checksum != self.incoming.checksum {
+        let begins_another_chunk = checksum != self.incoming.checksum;
+        if begins_another_chunk {
             self.incoming.partial_chunk.clear();
             self.incoming.checksum = checksum;
         }
@@ -75,14 +83,15 @@ impl Engine {
             return Ok(false);
         }
         self.incoming.partial_chunk.extend_from_slice(&bytes);
-        if xxh3_64(&self.incoming.partial_chunk) != checksum {
-            // Further fragments follow.
+        let is_chunk_complete = xxh3_64(&self.incoming.partial_chunk) == checksum;
+        if !is_chunk_complete {
             return Ok(!bytes.is_empty());
         }
         let chunk = core::mem::take(&mut self.incoming.partial_chunk);
         let chunk_bytes = length_of(&chunk);
         match unseal(&chunk) {
             Some(Chunk::Calls { start, calls }) => self.receive_calls(start, calls, chunk_bytes),
+            // This variant has neither the version nor the cluster time. Assume the snapshot's version, and an unknown time.
             Some(Chunk::Rows(rows)) => self.receive_rows(
                 source,
                 self.position.snapshot_version(),
@@ -106,7 +115,7 @@ impl Engine {
             return Ok(false);
         }
         if !self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes) {
-            // Later calls may delete what these write.
+            // A copy may fit although these calls do not, because later calls may delete what they write.
             self.incoming.wants_copy = true;
             return Ok(false);
         }
@@ -120,7 +129,8 @@ impl Engine {
             }
         }
         self.commit(SyncMode::IfDue)?;
-        // The source has found this revision in its journal. An anchor must not record a guessed version.
+        // The source has found `start` in its journal, so the rows belong to the cluster's history. Anchor them only if
+        // their version is known, because an anchor must not record a guess.
         if !self.position.is_trusted() && self.recorded_version.is_some() {
             self.write_anchor()?;
         }
@@ -148,7 +158,7 @@ impl Engine {
             return self.continue_estimate(estimate.bytes + chunk_bytes, old_rows, chunk);
         }
         let Some(spool) = &mut self.incoming.spool else {
-            // The first chunk releases the space of the old rows.
+            // The first chunk needs no check, because storing it deletes the old rows.
             if !is_first_chunk {
                 let fits = self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes);
                 if !fits {
@@ -160,7 +170,7 @@ impl Engine {
         if spool.revision != chunk.revision || spool.content != SpoolContent::Rows(chunk.after_key.clone()) {
             return Ok(false);
         }
-        // The database needs space to grow by the same rows.
+        // The spool has taken its space already, but the database will need as much again when it gets these rows.
         let spooled_bytes = spool.end.offset + chunk_bytes;
         if !self.space.can_spare(spooled_bytes) {
             self.discard_spool()?;
@@ -203,7 +213,7 @@ impl Engine {
     /// Measures the next rows of the database, up to twice `chunk_bytes`.
     ///
     /// The size in the header can be far too low, because a short command can write large rows. The chunks in the spool have
-    /// fitted without the space of the old rows, so the measurement only has to stay ahead of the later ones.
+    /// fitted without the space of the old rows, so the measurement only has to keep up with the chunks that follow them.
     fn measure_old_rows(&mut self, measured: OldRows, chunk_bytes: u64) -> OldRows {
         if measured.is_complete {
             return measured;
@@ -225,7 +235,8 @@ impl Engine {
         OldRows { bytes: measured_bytes, after_key, is_complete: measured_bytes < measured_bytes_max }
     }
 
-    /// Counts a chunk of rows, which have `new_rows_bytes` so far. Returns whether they fit in place of the database.
+    /// Counts a chunk without storing it. Returns whether the copy, which has `new_rows_bytes` up to and including this
+    /// chunk, fits in place of the old rows.
     fn continue_estimate(
         &mut self,
         new_rows_bytes: u64,
@@ -280,12 +291,12 @@ impl Engine {
         } else if self.header.head != chunk.revision || !is_next_chunk {
             return Ok(false);
         }
-        // The anchor, which has the version after a restart, may be corrupt.
+        // After a restart, the version comes from the anchor. If that was corrupt, take the version of this chunk.
         self.recorded_version.get_or_insert(version);
         let phase =
             if chunk.is_last { Phase::Complete } else { Phase::Copying { after_key: chunk.end(), source } };
         self.add_rows(&chunk.rows, phase)?;
-        // A survivor can continue with a whole copy, even if the snapshot for it never arrives.
+        // Sync a finished copy: after a quorum loss, this node can recover from it even if its snapshot never arrives.
         self.commit(SyncMode::forced_if(chunk.is_last))?;
         Ok(true)
     }
@@ -295,8 +306,9 @@ impl Engine {
         let content = SpoolContent::File(chunk.file);
         if chunk.offset == 0 {
             self.discard_spool()?;
-            if self.space.shortfall(chunk.file.length, 0).is_some() {
-                // The database may yet refuse a backup, and no node could then supply the old state.
+            if self.space.shortfall(chunk.file.length, NOTHING_FREED).is_some() {
+                // A restore never deletes the old file to make space: the database may yet refuse the backup, and no node
+                // could then supply the old state.
                 let database_file_bytes = if source.is_some() { self.view()?.file_length()? } else { 0 };
                 let fits_in_place = self.check_space_or_back_off(chunk.file.length, database_file_bytes);
                 if !fits_in_place {
@@ -316,7 +328,7 @@ impl Engine {
             )?;
             self.incoming.spool = Some(spool);
         }
-        if !self.check_space_or_back_off(length_of(&chunk.bytes), 0) {
+        if !self.check_space_or_back_off(length_of(&chunk.bytes), NOTHING_FREED) {
             self.discard_spool()?;
             return Ok(false);
         }
@@ -349,10 +361,14 @@ impl Engine {
         self.incoming.spool.as_ref().is_some_and(|spool| spool.completed_for_snapshot.is_some())
     }
 
-    /// Verifies and installs all of a complete spool, unless a reader is in the way.
+    /// Verifies and installs all of a complete spool, unless a read in progress keeps the database's file open.
     pub(super) fn install_spool(&mut self) -> DatabaseResult<()> {
-        while self.install_next_chunk()? {}
-        Ok(())
+        loop {
+            let has_made_progress = self.install_next_chunk()?;
+            if !has_made_progress {
+                return Ok(());
+            }
+        }
     }
 
     /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a reader is in the way.
@@ -365,9 +381,11 @@ impl Engine {
         let Spool { revision, version, time, source, .. } = *spool;
         match (spool.verify_next_chunk(directory)?, &spool.content) {
             (Verification::Unfinished, _) => return Ok(true),
+            // The spool is discarded below.
             (Verification::Damaged, _) => {}
             (Verification::Intact, SpoolContent::File(_)) => {
-                if !self.install_file(revision)? {
+                let is_installed = self.install_file(revision)?;
+                if !is_installed {
                     return Ok(false);
                 }
                 self.recorded_version = Some(version);
@@ -398,7 +416,8 @@ impl Engine {
 
     /// Replaces the database by the spool's file. Returns `false` if a reader is in the way.
     fn install_file(&mut self, expected_head: Revision) -> DatabaseResult<bool> {
-        if !self.close_views()? {
+        let are_views_closed = self.close_views()?;
+        if !are_views_closed {
             return Ok(false);
         }
         let directory = self.space.directory()?;
@@ -449,5 +468,16 @@ impl Engine {
         }
         self.space.measure();
         Ok(())
+    }
+}
+
+/// Returns what a receiver with this spool reports.
+fn state_of_spool(spool: &Spool) -> ReceiverState {
+    if spool.completed_for_snapshot.is_some() {
+        return ReceiverState::Complete(spool.revision);
+    }
+    match &spool.content {
+        SpoolContent::Rows(after_key) => ReceiverState::Rows(spool.revision, after_key.clone()),
+        SpoolContent::File(file) => ReceiverState::File { id: file.id, length: spool.end.offset },
     }
 }

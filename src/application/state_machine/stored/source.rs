@@ -21,6 +21,7 @@ const FILE_UNIT_BYTES: usize = 64 * 1024;
 /// What a node adds to a request that it serves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServeOptions {
+    /// The receiver, which has sent the request.
     pub(crate) to: NodeId,
     /// Approximate size of a chunk, in bytes.
     pub(crate) bytes: usize,
@@ -30,7 +31,7 @@ pub(crate) struct ServeOptions {
     pub(crate) copy_id: u64,
 }
 
-/// The reading that a request asks for.
+/// What to read from the database for the next chunk.
 pub(super) enum ReadPlan {
     Nothing,
     Calls {
@@ -51,7 +52,8 @@ pub(super) enum ReadPlan {
 }
 
 impl Engine {
-    /// Decides what a node gets, and keeps that for it. There must be no open transaction.
+    /// Decides which chunk a receiver gets next, and retains the view and the journal that it needs. A receiver that gets
+    /// nothing is forgotten. There must be no open transaction.
     pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
         let known_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
         if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
@@ -85,6 +87,7 @@ impl Engine {
             if let Some(finished_copy) = receiver.copy.take_if(|copy| copy.reader.revision == receiver_head) {
                 receiver.credit_bytes = finished_copy.reader.credit_bytes();
             }
+            // Send only calls, if the journal continues the receiver's state and its binary supports their versions.
             let view = self.committed_view()?;
             if let Some(calls) = journal::calls_after(&**view, &self.header, receiver_head)?
                 && calls.iter().all(|call| call.version >= request.lowest_version)
@@ -119,6 +122,7 @@ impl Engine {
         receiver.copy = Some(copy.clone());
         let sends_file =
             self.settings.copy_method == CopyMethod::File && request.method == Some(CopyMethod::File);
+        // Continue where the receiver stands if it has a part of this copy, and otherwise start from the beginning.
         Ok(match request.receiver_state.clone() {
             ReceiverState::File { id, length } if id == copy.id => ReadPlan::File { copy, offset: length },
             _ if sends_file => ReadPlan::File { copy, offset: 0 },
@@ -142,6 +146,7 @@ impl ReadPlan {
         } else {
             target_bytes
         };
+        // A chunk exceeds its target by its last row or call. With this margin, it usually still fits into one message.
         2 * chunk_bytes
     }
 
@@ -156,7 +161,7 @@ impl ReadPlan {
             },
             ReadPlan::Rows { reader, after_key } => {
                 let rows = read_rows(&reader, after_key, target_bytes);
-                // The error of a dropped reader is not one of the database.
+                // A dropped reader fails although the database is sound, so its error is ignored.
                 if reader.is_dropped() {
                     Chunk::Nothing
                 } else if request.method.is_some() {
@@ -176,7 +181,8 @@ impl ReadPlan {
     }
 }
 
-/// Reads about `chunk_bytes` bytes of the calls between two revisions, without their answers.
+/// Reads about `chunk_bytes` bytes of the calls after `reached_revision`, without their answers. It stops at the revision
+/// with `call_count_max` calls.
 fn read_calls(
     view: &dyn View,
     header: &Header,

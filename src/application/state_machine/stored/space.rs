@@ -27,11 +27,11 @@ const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 pub(crate) const BALLAST_FILE: &str = "state.reserve";
 /// Bytes by which the ballast grows in one round.
 const BALLAST_STEP_BYTES: u64 = 4 * 1024 * 1024;
-/// Free space below which there is a ballast, in reserves.
+/// The ballast is written only while the free space is at most this many times the reserve.
 const BALLAST_THRESHOLD_RESERVES: u64 = 256;
-/// Most data that an engine is assumed to hold back in memory until a sync, in reserves.
+/// An engine is assumed to hold back at most this many times the reserve in memory until a sync.
 const UNSYNCED_RESERVES_MAX: u64 = 16;
-/// Below 7/16 of a reserve, the maximum length of a command is this many bytes times the remaining budget, in reserves.
+/// Below 7/16 of the reserve, a command may have at most `COMMAND_BYTES_PER_RESERVE * space_budget.left / reserve` bytes.
 const COMMAND_BYTES_PER_RESERVE: u64 = 2048;
 
 /// Returns the disk space that a command is assumed to take: its length in the log, the journal, the rows and the engine's
@@ -47,14 +47,17 @@ pub(super) struct Space {
     pub(super) is_user_directory: bool,
     /// The free space below which the disk counts as full, in bytes. The module's table lists the fractions of it.
     pub(super) reserve: u64,
+    /// `None` if it is unknown, for example without a directory. No limit applies then.
     free_bytes: Option<u64>,
     /// Unused bytes inside the database's files. They are measured only while space is short.
     pub(super) reusable_bytes: u64,
     /// Space that the commits since the last sync may yet take.
     pub(super) unsynced_bytes: u64,
     pub(super) is_full: bool,
+    /// The space above 1/8 of the reserve, which is rationed while the disk is full.
     space_budget: SpaceBudget,
-    /// Space that the commands on the full disk may yet take. A greater loss comes from another user of the disk.
+    /// The [cost](disk_cost) of the commands on the full disk that has not been charged to the budget yet. A loss of space
+    /// beyond it comes from another user of the disk.
     pending_cost_bytes: u64,
 }
 
@@ -85,7 +88,9 @@ impl Space {
         self.free_bytes
     }
 
-    /// Returns the space that the database can use. The log and the engine's other files need some of it outside.
+    /// Returns the space that the database can use: the free space, plus the unused space in its files.
+    ///
+    /// The latter counts only while a quarter of the reserve is free, because the log and the engine's other files cannot use it.
     pub(super) fn usable_bytes(&self) -> Option<u64> {
         let free_bytes = self.free_bytes?;
         let can_use_reusable_bytes = free_bytes >= self.reserve / 4;
@@ -111,7 +116,7 @@ impl Space {
         self.unsynced_bytes >= self.reserve / 8 && self.is_low_after(self.unsynced_bytes.saturating_mul(2))
     }
 
-    /// Returns whether the journal must shrink.
+    /// Returns whether less than three reserves are left, so that the journal must shrink.
     pub(super) fn must_trim_journal(&self) -> bool {
         self.usable_bytes().is_some_and(|usable_bytes| usable_bytes / 3 < self.reserve)
     }
@@ -123,7 +128,8 @@ impl Space {
 
     /// Returns whether a transfer to this node lacks the space to store anything more.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.shortfall(0, self.reusable_bytes).is_some()
+        let additional_bytes = 0;
+        self.shortfall(additional_bytes, self.reusable_bytes).is_some()
     }
 
     /// Returns whether less than two reserves are left, once the database has taken `additional_bytes` bytes.
@@ -132,7 +138,7 @@ impl Space {
             .is_some_and(|usable_bytes| usable_bytes.saturating_sub(additional_bytes) / 2 < self.reserve)
     }
 
-    /// Returns the space that the disk may have lost since a reader began.
+    /// Returns by how many bytes the usable space may have shrunk since a reader began, before that reader is dropped.
     ///
     /// An engine with a write-ahead log needs as much again for the checkpoint that the reader has held back.
     /// No reader may take the last quarter of the reserve, without which released pages do not count as space.
@@ -194,7 +200,8 @@ impl Space {
         self.is_full.then_some(limit)
     }
 
-    /// Returns the [cost](disk_cost) of the commands that may follow before the next measurement.
+    /// Returns the limit on the total [cost](disk_cost) of the commands before the next measurement: half of the headroom, but
+    /// at least 1/16 of the reserve. Returns `None` if the free space is unknown.
     pub(super) fn cost_limit(&self) -> Option<u64> {
         let half_of_headroom = self.headroom().saturating_sub(self.unsynced_bytes) / 2;
         let cost_limit = half_of_headroom.max(self.reserve / 16).max(1);
@@ -206,7 +213,7 @@ impl Space {
         self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve)
     }
 
-    /// Deletes the ballast if the space is needed. Returns whether it is.
+    /// Measures the free space, and deletes the ballast if less than half of the reserve is free. Returns whether that is so.
     pub(super) fn release_ballast(&mut self) -> bool {
         self.measure();
         let is_needed = self.free_bytes.is_some_and(|free_bytes| free_bytes < self.reserve / 2);

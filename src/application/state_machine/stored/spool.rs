@@ -30,7 +30,7 @@ const LENGTH_PREFIX_BYTES: usize = 8;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum SpoolContent {
-    /// The rows up to this key.
+    /// The rows up to and including this key. `None` before the first row.
     Rows(Option<Bytes>),
     File(FileId),
 }
@@ -56,16 +56,21 @@ pub(super) enum Verification {
     Damaged,
 }
 
+/// The progress of a spool. Its encoding is the content of `state.progress`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Spool {
+    /// Revision of the state that is being copied.
     pub(super) revision: Revision,
+    /// Version of the state machine at that revision.
     pub(super) version: u16,
     /// Cluster time of a copy of rows. A file has its own in its journal.
     pub(super) time: Duration,
+    /// The node that sends the copy, or `None` for a backup.
     pub(super) source: Option<NodeId>,
     pub(super) content: SpoolContent,
+    /// End of the chunks that have been appended.
     pub(super) end: Cursor,
-    /// Once it is complete, the revision of the node's snapshot.
+    /// The revision of the node's snapshot when the last chunk arrived. `None` while the spool is incomplete.
     pub(super) completed_for_snapshot: Option<Revision>,
     /// Bytes that were appended since the progress was last saved.
     #[serde(skip)]

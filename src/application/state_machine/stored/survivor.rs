@@ -85,8 +85,9 @@ impl DatabaseHandle {
         self.lock().head_time
     }
 
-    /// Continues with the rows as they are, and raises them to the version of `context`. Returns the index of their last call,
-    /// unless the log has led to them.
+    /// Makes the revision of the rows the node's position, and raises the rows to the version of `context`.
+    ///
+    /// Returns the index of their last call. Returns `None`, and adopts nothing, if replaying the log has led to the rows.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.run_guarded(|engine| {
             let on_mismatch = engine.position.stop_skipping();
