@@ -203,7 +203,7 @@ impl NodeFile {
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
         // With peers, a wildcard would be an error.
-        let peers = if applied_defaults.address_derivation.is_some() {
+        let withheld_peers = if applied_defaults.address_derivation.is_some() {
             Some(core::mem::take(&mut settings.peers))
         } else {
             None
@@ -225,8 +225,8 @@ impl NodeFile {
             applied_defaults,
             has_enrolled_comment: ENROLLED.is_in(&text),
         };
-        if let Some(peers) = peers {
-            file.derive_address(peers);
+        if let Some(withheld_peers) = withheld_peers {
+            file.derive_address(withheld_peers);
         }
         Ok(file)
     }
@@ -273,7 +273,7 @@ impl NodeFile {
     }
 
     fn start_blocking(self, embedded: Box<dyn Embedded>) -> Result<RaftNode, NodeFileError> {
-        let (credentials, first_token) = self.prepare_start()?;
+        let (credentials, first_token_request) = self.prepare_start()?;
         let open_endpoint = |address| {
             let endpoint =
                 HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?;
@@ -283,7 +283,7 @@ impl NodeFile {
         let (lineage_sender, lineage_receiver) = oneshot::channel();
         let settings = NodeSettings {
             lineage_sender: Some(lineage_sender),
-            ..self.node_settings(credentials.clone(), first_token.is_some())
+            ..self.node_settings(credentials.clone(), first_token_request.is_some())
         };
         let operator = OperatorSource::Files(
             CredentialFiles {
@@ -306,7 +306,7 @@ impl NodeFile {
         node.spawn(sign_joins(node.client().clone(), self.authority.clone()));
         node.spawn(remember_members(node.handle().clone(), self.clone()));
         node.spawn(remember_lineage(lineage_receiver, self.clone()));
-        if let Some(request) = first_token {
+        if let Some(request) = first_token_request {
             node.spawn(register_first_token(
                 node.handle().clone(),
                 request,
@@ -353,8 +353,8 @@ impl NodeFile {
         if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) && !self.is_new_joiner() {
             self.forget_lineage();
         }
-        let first_token = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok();
-        Ok((credentials, first_token.map(|bytes| Request::of_encoded(bytes.into()))))
+        let first_token_request = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok();
+        Ok((credentials, first_token_request.map(|bytes| Request::of_encoded(bytes.into()))))
     }
 }
 
@@ -369,13 +369,13 @@ impl Settings {
     pub fn credentials(&self, path: &Path, files: &CredentialFiles) -> Result<Credentials, NodeFileError> {
         let credentials = files.read()?;
         let certified_cluster = &credentials.identity().cluster;
-        let file = files.certificate.display();
+        let certificate_path = files.certificate.display();
         let Some(name) = &self.name else { return Ok(credentials) };
         if name == certified_cluster {
             return Ok(credentials);
         }
         let problem = format!(
-            "cluster.name is {name}, but {file} is for cluster {certified_cluster}: use the certificate of this cluster"
+            "cluster.name is {name}, but {certificate_path} is for cluster {certified_cluster}: use the certificate of this cluster"
         );
         Err(NodeFileError::File { path: path.to_owned(), problem })
     }
@@ -397,12 +397,17 @@ async fn run_blocking<T: Send + 'static>(
 
 /// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
 /// time.
-async fn sign_joins(client: Client, dir: PathBuf) {
+async fn sign_joins(client: Client, authority_dir: PathBuf) {
     let mut last_logged_error = None;
     loop {
-        let dir = dir.clone();
-        let read_authority =
-            move || if Authority::exists(&dir) { Ok(Some(Authority::read(&dir)?)) } else { Ok(None) };
+        let authority_dir = authority_dir.clone();
+        let read_authority = move || {
+            if Authority::exists(&authority_dir) {
+                Ok(Some(Authority::read(&authority_dir)?))
+            } else {
+                Ok(None)
+            }
+        };
         let read_result = run_blocking(read_authority).await;
         let error = match &read_result {
             Ok(Some(authority)) => match client.sign_pending_joins(authority).await {
@@ -434,9 +439,9 @@ async fn sign_joins(client: Client, dir: PathBuf) {
 }
 
 /// Stores the addresses of the members whenever they change. It also records in the marker that this node has data.
-async fn remember_members(node: Handle, file: NodeFile) {
+async fn remember_members(handle: Handle, file: NodeFile) {
     let mut stored_addresses = None;
-    while let Some(reply) = node.request(Caller::Operator, Request::Members).await {
+    while let Some(reply) = handle.request(Caller::Operator, Request::Members).await {
         if let Reply::Members(members) = reply {
             let addresses: Vec<_> = members.members.iter().map(|member| member.address.clone()).collect();
             let is_first_reply = stored_addresses.is_none();
@@ -465,16 +470,16 @@ async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
     }
 }
 
-async fn register_first_token(node: Handle, request: Request, path: PathBuf) {
-    while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
+async fn register_first_token(handle: Handle, request: Request, token_path: PathBuf) {
+    while let Some(reply) = handle.request(Caller::Operator, request.clone()).await {
         let response = reply.node_answer();
         if response == Some(EnrollmentResponse::Refused(JoinRefusal::FeatureLevel)) {
             // An earlier process of this new cluster has ended before it could raise the level.
             let raise_level = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
-            node.request(Caller::Operator, Request::metadata(raise_level)).await;
+            handle.request(Caller::Operator, Request::metadata(raise_level)).await;
         }
         if response == Some(EnrollmentResponse::Done) {
-            if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
+            if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(token_path)).await {
                 tracing::error!(
                     "cannot remove {FIRST_TOKEN_FILE}; delete it, or a restart may revive the first token: {error}"
                 );

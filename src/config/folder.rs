@@ -219,16 +219,16 @@ impl NodeFolder {
         let lock = self.lock()?;
         let data_dir = self.path.join("data");
         self.check_no_restore()?;
-        self.check_new(&data_dir)?;
+        self.check_unused_by_cluster(&data_dir)?;
         let authority_dir = self.path.join(AUTHORITY_DIR);
         let node = NodeId::new(1).expect("not 0");
         if !Authority::exists(&authority_dir) {
             self.create_authority(cluster)?;
         }
         let authority = Authority::read(&authority_dir)?;
-        let shared =
+        let shared_settings =
             SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-        let config_text = template::render(node, address, &[], &shared, options);
+        let config_text = template::render(node, address, &[], &shared_settings, options);
         let config_text = template::apply_settings(
             &config_text,
             &template::placement_settings(self.rack.as_deref(), false),
@@ -271,7 +271,7 @@ impl NodeFolder {
     }
 
     /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
-    fn check_new(&self, data_dir: &Path) -> Result<(), FolderError> {
+    fn check_unused_by_cluster(&self, data_dir: &Path) -> Result<(), FolderError> {
         let has_been_member = fs::read(self.path.join(MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
         let is_configured = self.file().exists() && !is_repeated_init;

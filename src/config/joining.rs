@@ -59,7 +59,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Name under which a joining node signs for itself, if `operator` is revoked.
 const FALLBACK_SIGNER: &str = "join.operator";
 /// Interval at which a joining node that has the CA key looks for its own request.
-const SIGNING_INTERVAL: Duration = Duration::from_millis(200);
+const SIGNING_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What [`NodeFolder::ensure_member`] has done.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -181,8 +181,8 @@ impl NodeFolder {
         if fs::read(self.file()).ok() != initial_config_bytes {
             return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
         }
-        let text = self.config_text(&welcome, inspection.as_ref(), &config, options)?;
-        let kept_dirs = self.install(&lock, &key, &welcome, &text)?;
+        let config_text = self.config_text(&welcome, inspection.as_ref(), &config, options)?;
+        let kept_dirs = self.install(&lock, &key, &welcome, &config_text)?;
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
@@ -217,7 +217,7 @@ impl NodeFolder {
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         self.check_no_restore()?;
         let (node, data_state) = match self.inspect()? {
-            (FolderState::Empty, _) => return self.plan_without_file(config),
+            (FolderState::Empty, _) => return self.plan_without_config_file(config),
             (FolderState::Ready(node) | FolderState::DataLost(node), data_state)
                 if data_state != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
             {
@@ -265,7 +265,7 @@ impl NodeFolder {
         }
     }
 
-    fn plan_without_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
+    fn plan_without_config_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
         if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
             return Err(self.occupied(format!(
                 "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
@@ -311,7 +311,7 @@ impl NodeFolder {
     }
 
     async fn fetch_members(&self, members: &[PeerName]) -> Result<Members, String> {
-        let (client, _) = self.client(members)?;
+        let (client, _) = self.open_node_client(members)?;
         let members = client.members().await;
         client.close();
         members.map_err(|error| error.to_string())
@@ -319,7 +319,7 @@ impl NodeFolder {
 
     /// Returns whether the node of this directory answers at another address than the one in its file.
     async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
-        let Ok((client, own_address)) = self.client(members) else { return false };
+        let Ok((client, own_address)) = self.open_node_client(members) else { return false };
         let listed_members = client.members().await.map(|reply| reply.members).unwrap_or_default();
         let address =
             listed_members.into_iter().filter(|member| member.node == node).find_map(|member| member.address);
@@ -334,7 +334,7 @@ impl NodeFolder {
     }
 
     /// Returns a client with the node's certificate, and the node's address.
-    fn client(&self, members: &[PeerName]) -> Result<(Client, PeerName), String> {
+    fn open_node_client(&self, members: &[PeerName]) -> Result<(Client, PeerName), String> {
         let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
         let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
         // The node's own view is what is in question.
@@ -360,9 +360,9 @@ impl NodeFolder {
         let existing_file = NodeFile::read(&self.file())
             .ok()
             .filter(|file| file.runnable.advertise_address == config.address);
-        let bind = existing_file
+        let bind_address = existing_file
             .map_or_else(|| template::bind_address(&config.address), |file| file.settings.bind_address);
-        let inspection = config.inspect(&environment()?, &key, bind).await?;
+        let inspection = config.inspect(&environment()?, &key, bind_address).await?;
         let former = inspection.as_ref().and_then(|inspection| inspection.former.as_ref());
         config.replaces = former.map(|former| former.node).or(config.replaces);
         config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
@@ -370,7 +370,7 @@ impl NodeFolder {
         let welcome = tokio::select! {
             biased;
             welcome = config.enroll(&environment, &key) => welcome?,
-            never = self.sign_own_join(&config) => match never {},
+            never = self.sign_joins_forever(&config) => match never {},
         };
         Ok(Admission { key, inspection, welcome })
     }
@@ -383,10 +383,10 @@ impl NodeFolder {
     }
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
-    async fn sign_own_join(&self, config: &JoinConfig) -> ! {
+    async fn sign_joins_forever(&self, config: &JoinConfig) -> ! {
         let mut principal = Caller::Operator.into();
         loop {
-            sleep(SIGNING_INTERVAL).await;
+            sleep(SIGNING_POLL_INTERVAL).await;
             let Ok(authority) = Authority::read(&self.path().join(AUTHORITY_DIR)) else { continue };
             // If this fails, the join reports what it is waiting for.
             match self.sign_as(principal, &authority, config).await {
@@ -476,7 +476,7 @@ impl NodeFolder {
         lock: &SystemFolder,
         key: &str,
         welcome: &Welcome,
-        text: &str,
+        config_text: &str,
     ) -> Result<Vec<PathBuf>, FolderError> {
         let existing_file = NodeFile::read(&self.file()).ok();
         let data_dir = existing_file
@@ -495,7 +495,7 @@ impl NodeFolder {
             self.write("node.pem", certificates_in_pem(welcome.chain()))?;
             self.write("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
-            self.finish_setup(lock, text, &data_dir)?;
+            self.finish_setup(lock, config_text, &data_dir)?;
             remove_if_present(&self.path().join(NEXT_KEY_FILE)).map(|()| kept_dirs)
         };
         write_files().map_err(|error| self.io_error(error))

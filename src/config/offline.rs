@@ -99,10 +99,16 @@ impl NodeFile {
     /// [`OfflineError`] if the data directory is not empty, if the backup is damaged, if `machine` cannot load it, or if one of
     /// its members still answers. A node that has data is unchanged then. Any other does not start until a restore succeeds or [is abandoned](Self::abandon_restore).
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
-    pub fn restore(&self, mut machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
+    pub fn restore(
+        &self,
+        mut machine: impl StateMachine,
+        backup_path: &Path,
+    ) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
         let open_backup = || {
-            Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| with_path(from, &error))?))
+            Backup::read(BufReader::new(
+                std::fs::File::open(backup_path).map_err(|error| with_path(backup_path, &error))?,
+            ))
         };
         open_backup()?.verify()?;
         self.restore_backup(open_backup()?.for_machine(&mut machine)?)
@@ -118,7 +124,7 @@ impl NodeFile {
     /// members still answers.
     pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
         self.begin_restore()?;
-        if let Some(folder) = self.folder_to_set_up(&backup)? {
+        if let Some(folder) = self.folder_needing_setup(&backup)? {
             return folder.restore(backup, &Default::default());
         }
         let owner = self.owner()?;
@@ -168,7 +174,7 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if it is of another node, or if the certificate cannot be read.
     pub fn check_backup(&self, backup: &Backup<impl Read>) -> Result<(), OfflineError> {
-        self.folder_to_set_up(backup).map(drop)
+        self.folder_needing_setup(backup).map(drop)
     }
 
     /// Checks a backup like [`check_backup`](Self::check_backup), and returns it with the owner that it gets in this directory.
@@ -177,7 +183,7 @@ impl NodeFile {
     ///
     /// Fails like [`check_backup`](Self::check_backup).
     pub fn adopt_backup<R: Read>(&self, backup: Backup<R>) -> Result<Backup<R>, OfflineError> {
-        if self.folder_to_set_up(&backup)?.is_some() {
+        if self.folder_needing_setup(&backup)?.is_some() {
             Ok(backup)
         } else {
             Ok(backup.for_owner(&self.owner()?)?)
@@ -185,7 +191,7 @@ impl NodeFile {
     }
 
     /// Returns the node's directory if a restore must write more than the data.
-    fn folder_to_set_up(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
+    fn folder_needing_setup(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has_sibling = |name| self.path.with_file_name(name).exists();
         let expected_owner = self.owner();
         let needs_only_data =
@@ -331,28 +337,32 @@ pub(super) fn check_none_answers(
     credentials: &Credentials,
     own_address: &PeerName,
 ) -> Result<(), OfflineError> {
-    let members = backup.member_addresses().map_err(BackupError::from)?;
-    check_addresses(members, backup.is_independent(), credentials, own_address)
+    let member_addresses = backup.member_addresses().map_err(BackupError::from)?;
+    check_addresses(member_addresses, backup.is_independent(), credentials, own_address)
 }
 
 fn check_addresses(
-    mut members: Vec<PeerName>,
+    mut member_addresses: Vec<PeerName>,
     is_independent: bool,
     credentials: &Credentials,
     own_address: &PeerName,
 ) -> Result<(), OfflineError> {
     // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
-    if is_independent && !members.contains(own_address) {
-        members.clear();
+    if is_independent && !member_addresses.contains(own_address) {
+        member_addresses.clear();
     }
-    let addresses =
-        members.iter().filter(|address| *address != own_address).chain([own_address]).cloned().collect();
+    let addresses = member_addresses
+        .iter()
+        .filter(|address| *address != own_address)
+        .chain([own_address])
+        .cloned()
+        .collect();
     let obstacle = find_running(credentials, addresses, |address, status| {
         // A node that was started again with an empty disk belongs to no cluster.
         let has_no_cluster = status.is_some_and(|status| status.formation.cluster().is_none());
         if address != *own_address && has_no_cluster {
             None
-        } else if !members.contains(&address) {
+        } else if !member_addresses.contains(&address) {
             Some(OfflineError::AddressTaken(address))
         } else if is_independent {
             Some(OfflineError::AddressOfMember(own_address.clone()))

@@ -19,7 +19,9 @@ use crate::raft::{Timing, TimingError};
 use crate::swim;
 
 /// Deserializes a section. If all its keys are omitted, it has its defaults.
-fn section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+fn section_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     match Option::deserialize(deserializer)? {
         Some(section) => Ok(section),
         None => T::deserialize(MapDeserializer::new(core::iter::empty::<(&str, &str)>())),
@@ -29,7 +31,7 @@ fn section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> R
 fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    section(deserializer).map(Some)
+    section_or_default(deserializer).map(Some)
 }
 
 #[derive(Deserialize)]
@@ -45,15 +47,15 @@ pub(super) struct Cluster {
     metrics_address: Option<Spanned<String>>,
     #[serde(default, deserialize_with = "quantity::bytes")]
     memory_bytes: Option<Spanned<u64>>,
-    #[serde(default, deserialize_with = "section")]
+    #[serde(default, deserialize_with = "section_or_default")]
     raft: Raft,
-    #[serde(default, deserialize_with = "section")]
+    #[serde(default, deserialize_with = "section_or_default")]
     limits: limits::Section,
     #[serde(default, deserialize_with = "optional_section")]
     gossip: Option<Gossip>,
     #[serde(default, deserialize_with = "optional_section")]
     partitioning: Option<partitioning::Section>,
-    #[serde(default, deserialize_with = "section")]
+    #[serde(default, deserialize_with = "section_or_default")]
     recorder: recorder::Section,
 }
 
@@ -330,7 +332,7 @@ fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
 /// Default port for gossip.
 const GOSSIP_PORT: u16 = 7946;
 
-fn read_gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
+fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
     let Some(section) = &cluster.gossip else { return Ok(None) };
     let bind_port = section.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
     if let Some(port) = &section.bind_port
@@ -338,7 +340,7 @@ fn read_gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSetti
     {
         return Err(invalid_value("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
     }
-    if bind_port == bind.port() {
+    if bind_port == bind_address.port() {
         let key = "cluster.gossip.bind_port";
         let problem = "this is the port of bind_address: gossip needs another one".to_owned();
         let line = section.bind_port.as_ref().and_then(|port| line_of(port.referenced));

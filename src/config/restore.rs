@@ -61,7 +61,7 @@ pub struct RestoreOptions {
 /// What the certificates of a restored node are made from.
 struct CertificateSources {
     /// Directory of the CA.
-    authority: PathBuf,
+    authority_dir: PathBuf,
     /// File with the CAs that the node is to trust.
     trust_file: PathBuf,
     policy: Policy,
@@ -69,7 +69,7 @@ struct CertificateSources {
 
 impl CertificateSources {
     /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
-    fn name_for(&self, caller: Caller) -> Principal {
+    fn principal_for(&self, caller: Caller) -> Principal {
         let default_name = Principal::from(caller);
         let is_usable = |name: &Principal| {
             !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*name))
@@ -111,10 +111,10 @@ impl NodeFolder {
         }
         backup.check_database()?;
         let owner = backup.owner().clone();
-        let authority = self.authority_for(&owner, options)?;
+        let authority_dir = self.checked_authority_dir(&owner, options)?;
         let address = self.restored_address(&backup, existing_file.as_ref(), options)?;
         let config_text =
-            ENROLLED.add_to(&self.restored_text(&owner, &address, existing_file.as_ref(), options)?);
+            ENROLLED.add_to(&self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?);
         let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
         if existing_file.is_none() && self.path().join(STAGED_FILE).exists() {
@@ -122,7 +122,7 @@ impl NodeFolder {
         }
         check_vacant(&data_folder)?;
         let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
-        let credentials = Authority::read(&authority).and_then(|authority| authority.issue(identity));
+        let credentials = Authority::read(&authority_dir).and_then(|authority| authority.issue(identity));
         let credentials = credentials.map_err(FolderError::from)?;
         // The node's own file may have the root and other issuing CAs, on which its clients rely.
         let own_trust_file = existing_file
@@ -130,21 +130,25 @@ impl NodeFolder {
             .map_or_else(|| self.path().join("ca.pem"), |file| file.runnable.tls.ca.clone());
         let (trust_file, credentials) = match credentials.clone().trusted_by_file(&own_trust_file) {
             Ok(credentials) => (own_trust_file, credentials),
-            Err(_) => (authority.join("ca.pem"), credentials),
+            Err(_) => (authority_dir.join("ca.pem"), credentials),
         };
         check_none_answers(&backup, &credentials, &address)?;
         let survivor = backup.survivor().map_err(BackupError::from)?;
         let lineage = survivor.lineage(owner.node);
         let policy = survivor.policy().unwrap_or_default();
         drop(survivor);
-        self.write_credentials(&owner, &CertificateSources { authority, trust_file, policy }, &config_text)?;
+        self.write_credentials(
+            &owner,
+            &CertificateSources { authority_dir, trust_file, policy },
+            &config_text,
+        )?;
         // A CA that is mounted read-only stays unmarked.
         let _ = FOUNDED.append_to(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
         self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
         let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
         let contents =
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
-        if let Err(error) = self.mark_data() {
+        if let Err(error) = self.write_data_marker() {
             // A repeated restore would reject the complete data.
             restart_restore(&data_folder)?;
             return Err(self.io_error(error).into());
@@ -170,7 +174,7 @@ impl NodeFolder {
     }
 
     /// Marks the default data directory as `init` and `join` do.
-    fn mark_data(&self) -> io::Result<()> {
+    fn write_data_marker(&self) -> io::Result<()> {
         let data_dir = self.path().join("data");
         if data_dir.is_dir() {
             fs::write(data_dir.join(MARKER_FILE), "")?;
@@ -180,20 +184,20 @@ impl NodeFolder {
     }
 
     /// Returns the directory of the CA, after checking that it can belong to the backup.
-    fn authority_for(&self, owner: &Owner, options: &RestoreOptions) -> Result<PathBuf, FolderError> {
-        let path = options.authority.clone().unwrap_or_else(|| self.path().join(AUTHORITY_DIR));
-        if !Authority::exists(&path) {
+    fn checked_authority_dir(&self, owner: &Owner, options: &RestoreOptions) -> Result<PathBuf, FolderError> {
+        let authority_dir = options.authority.clone().unwrap_or_else(|| self.path().join(AUTHORITY_DIR));
+        if !Authority::exists(&authority_dir) {
             let advice = "has no ca.pem and ca.key: pass the directory of the cluster's CA (`--authority`), or run `init` \
                           first to create a new CA";
-            return Err(FolderError::Occupied(redact_path(&path), advice.to_owned()));
+            return Err(FolderError::Occupied(redact_path(&authority_dir), advice.to_owned()));
         }
-        match Authority::read(&path)?.name() {
+        match Authority::read(&authority_dir)?.name() {
             Some(name) if name != owner.cluster.as_str() => {
                 let reason =
                     format!("is the CA of cluster {name}, but the backup is of cluster {}", owner.cluster);
-                Err(FolderError::Occupied(path, reason))
+                Err(FolderError::Occupied(authority_dir, reason))
             }
-            Some(_) | None => Ok(path),
+            Some(_) | None => Ok(authority_dir),
         }
     }
 
@@ -215,7 +219,7 @@ impl NodeFolder {
     }
 
     /// Returns the configuration file of the restored node.
-    fn restored_text(
+    fn restored_config_text(
         &self,
         owner: &Owner,
         address: &PeerName,
@@ -260,19 +264,19 @@ impl NodeFolder {
         sources: &CertificateSources,
         config_text: &str,
     ) -> Result<(), FolderError> {
-        let from = &sources.authority;
-        let authority = Authority::read(from)?;
+        let authority_dir = &sources.authority_dir;
+        let authority = Authority::read(authority_dir)?;
         let io_error = |error| self.io_error(error);
         let archive_dir = (1..u32::MAX)
             .map(|number| self.path().join(format!("earlier-{number}")))
             .find(|path| !path.exists());
         let archive_dir = archive_dir.unwrap_or_default();
         let archive = |name: &str| {
-            let from = self.path().join(name);
+            let original = self.path().join(name);
             let to = archive_dir.join(name);
-            if from.exists() {
+            if original.exists() {
                 fs::create_dir_all(to.parent().unwrap_or(&archive_dir))?;
-                fs::copy(from, &to)?;
+                fs::copy(original, &to)?;
                 sync(&to)?;
             }
             Ok(())
@@ -282,8 +286,8 @@ impl NodeFolder {
         }
         fs::create_dir_all(self.path().join(AUTHORITY_DIR)).map_err(io_error)?;
         let files = [
-            ("authority/ca.key", from.join("ca.key")),
-            ("authority/ca.pem", from.join("ca.pem")),
+            ("authority/ca.key", authority_dir.join("ca.key")),
+            ("authority/ca.pem", authority_dir.join("ca.pem")),
             ("ca.pem", sources.trust_file.clone()),
         ];
         for (name, source) in files {
@@ -321,7 +325,7 @@ impl NodeFolder {
                 archive(&certificate_name).map_err(io_error)?;
                 archive(&key_name).map_err(io_error)?;
                 authority
-                    .issue_without_expiry(sources.name_for(caller), owner.cluster.clone())?
+                    .issue_without_expiry(sources.principal_for(caller), owner.cluster.clone())?
                     .write(&files.certificate, &files.key)?;
             }
         }

@@ -61,16 +61,17 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
             .collect()
     });
     let inheritable = inheritable_settings(settings);
-    let budget: Vec<Setting> =
-        settings_not_in(DEFAULT_FILE, inheritable.iter().filter(|setting| is_budget(setting)));
-    let defaults_text = apply_settings(DEFAULT_FILE, &budget).unwrap_or_default();
+    let budget_settings: Vec<Setting> =
+        settings_differing_from(DEFAULT_FILE, inheritable.iter().filter(|setting| is_budget(setting)));
+    let defaults_text = apply_settings(DEFAULT_FILE, &budget_settings).unwrap_or_default();
     // The file of a joining node may have other values for these.
     let cluster_wide = inheritable
         .iter()
         .filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str()))
         .cloned()
         .collect();
-    let changed = [budget, settings_not_in(&defaults_text, inheritable.iter()), cluster_wide].concat();
+    let changed =
+        [budget_settings, settings_differing_from(&defaults_text, inheritable.iter()), cluster_wide].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
 }
 
@@ -86,23 +87,23 @@ pub(super) fn basic_settings(shared: &SharedSettings) -> Vec<Setting> {
 fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
     let text = settings.effective();
     let mut section = "";
-    let mut inherited = Vec::new();
+    let mut inheritable = Vec::new();
     for line in text.lines() {
         // The keys of a section are indented by two levels.
         if let Some(section_line) = line.strip_prefix("    ")
             && let Some((key, value)) = section_line.split_once(": ")
         {
             if is_inherited_key(section, key) {
-                inherited.push(setting(Some(section), key, value));
+                inheritable.push(setting(Some(section), key, value));
             }
         } else {
             section = line.trim().trim_end_matches(':');
             if let Some((BUDGET_KEY, bytes)) = section.split_once(": ") {
-                inherited.push(setting(None, BUDGET_KEY, bytes));
+                inheritable.push(setting(None, BUDGET_KEY, bytes));
             }
         }
     }
-    inherited
+    inheritable
 }
 
 fn is_inherited_key(section: &str, key: &str) -> bool {
@@ -116,7 +117,7 @@ fn is_budget(setting: &Setting) -> bool {
 }
 
 /// Returns the settings that differ from those of a file.
-fn settings_not_in<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
+fn settings_differing_from<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
     let present_settings = Settings::parse(text, Path::new(""))
         .map(|file_settings| inheritable_settings(&file_settings))
         .unwrap_or_default();
@@ -238,27 +239,33 @@ fn has_line_for(text: &str, setting: &Setting) -> bool {
 /// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
 /// does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
-    let budget = settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
-    let text = &apply_settings(text, &settings_not_in(text, budget)).unwrap_or_else(|| text.to_owned());
+    let budget_settings =
+        settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
+    let text = &apply_settings(text, &settings_differing_from(text, budget_settings))
+        .unwrap_or_else(|| text.to_owned());
     let is_inherited = |setting: &&Setting| {
         let Setting { section, key, value } = setting;
-        let is_plain =
-            key.chars().chain(value.chars()).all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+        let is_plain = key
+            .chars()
+            .chain(value.chars())
+            .all(|character| character.is_ascii_alphanumeric() || character == '_');
         is_plain && section.as_deref().is_some_and(|section| is_inherited_key(section, key))
     };
-    let missing = settings_not_in(text, settings.iter().filter(is_inherited));
-    for Setting { section, key, value } in missing.iter().filter(|setting| has_line_for(text, setting)) {
+    let differing_settings = settings_differing_from(text, settings.iter().filter(is_inherited));
+    for Setting { section, key, value } in
+        differing_settings.iter().filter(|setting| has_line_for(text, setting))
+    {
         tracing::warn!(
             "`{}.{key}` becomes {value}, as in the cluster",
             section.as_deref().unwrap_or_default()
         );
     }
     // Some keys are valid only together.
-    if let Some(changed_text) = apply_settings(text, &missing) {
+    if let Some(changed_text) = apply_settings(text, &differing_settings) {
         return changed_text;
     }
     let mut text = text.clone();
-    for setting in &missing {
+    for setting in &differing_settings {
         if let Some(changed_text) = apply_settings(&text, core::slice::from_ref(setting)) {
             text = changed_text;
         } else {

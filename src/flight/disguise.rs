@@ -100,9 +100,9 @@ impl Disguise for HashRedactor {
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        let sealed = redaction::entry(bytes)
+        let redacted = redaction::entry(bytes)
             .or_else(|| session::reseal(bytes, |command| self.hash_of_same_length(command)));
-        Cover::Long(sealed.unwrap_or_else(|| self.malformed_entry(bytes)))
+        Cover::Long(redacted.unwrap_or_else(|| self.malformed_entry(bytes)))
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
@@ -141,14 +141,14 @@ pub(super) enum DigestRedactor {
 impl DigestRedactor {
     /// Returns the hash of a payload, and how many of its bytes count: no more than the payload has.
     fn hash(&self, bytes: &[u8]) -> ([u8; 8], usize) {
-        let mut digest = [0; 8];
+        let mut hash = [0; 8];
         let hash_length = bytes.len().min(8);
         match self {
-            DigestRedactor::Lengths => return (digest, 0),
-            DigestRedactor::Hashed(key) => digest = key.hash(bytes),
-            DigestRedactor::AlreadyHashed => digest[..hash_length].copy_from_slice(&bytes[..hash_length]),
+            DigestRedactor::Lengths => return (hash, 0),
+            DigestRedactor::Hashed(key) => hash = key.hash(bytes),
+            DigestRedactor::AlreadyHashed => hash[..hash_length].copy_from_slice(&bytes[..hash_length]),
         }
-        (digest, hash_length)
+        (hash, hash_length)
     }
 
     /// Returns the length of `payload`, followed by the hash of `hashed_part`.

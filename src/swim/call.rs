@@ -47,16 +47,16 @@ impl Swim {
 
     /// Answers a request from another member. Every request is answered immediately.
     pub(super) fn handle_request(&mut self, call_id: CallId, from: NodeId, question: Question) {
-        let has_own_id = from == self.config.id && question != Question::Ping;
+        let uses_own_id = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
-        if has_own_id {
+        if uses_own_id {
             self.stats.forged += 1;
         }
         if exceeds_rate_limit {
             self.stats.flooding += 1;
         }
         let answer = match question {
-            _ if has_own_id || exceeds_rate_limit => Answer::Refused,
+            _ if uses_own_id || exceeds_rate_limit => Answer::Refused,
             Question::Ping => Answer::Pong,
             Question::Metadata => self.answer_metadata_request(),
             Question::Join(card) => self.answer_join(from, &card),

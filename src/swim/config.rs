@@ -254,11 +254,11 @@ impl Timing {
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
     pub(super) fn confirmations(&self, member_count: usize) -> usize {
-        let wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
-        let wanted = wanted.min(CONFIRMATIONS_MAX);
+        let confirmations_wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
+        let confirmations_wanted = confirmations_wanted.min(CONFIRMATIONS_MAX);
         // Neither this member nor the suspect can confirm.
-        let available = member_count.saturating_sub(2);
-        if available < wanted { 0 } else { wanted }
+        let confirmer_count = member_count.saturating_sub(2);
+        if confirmer_count < confirmations_wanted { 0 } else { confirmations_wanted }
     }
 
     /// Returns how many times an update is sent in a cluster of `member_count` members.

@@ -38,10 +38,10 @@ impl Epoch {
         Epoch(value)
     }
 
-    /// Returns the first epoch of a member that starts at `wall`. It is higher than `remembered`, if that is given.
+    /// Returns the first epoch of a member that starts at `wall_clock`. It is higher than `remembered`, if that is given.
     #[must_use]
-    pub fn at_start(wall: WallSeconds, remembered: Option<Epoch>) -> Epoch {
-        let from_clock = Epoch(u64::from(wall.0) << 32);
+    pub fn at_start(wall_clock: WallSeconds, remembered: Option<Epoch>) -> Epoch {
+        let from_clock = Epoch(u64::from(wall_clock.0) << 32);
         remembered.map_or(from_clock, |last| last.next().max(from_clock))
     }
 
@@ -75,30 +75,30 @@ impl Epoch {
     }
 
     /// Returns whether a claim by another member than the owner may carry this epoch.
-    pub(super) fn is_plausible_accusation(self, known: Option<Epoch>, wall: WallSeconds) -> bool {
+    pub(super) fn is_plausible_accusation(self, known: Option<Epoch>, wall_clock: WallSeconds) -> bool {
         let is_accusation = true;
-        self.is_plausible(is_accusation, known, wall)
+        self.is_plausible(is_accusation, known, wall_clock)
     }
 
     /// Returns whether the owner may have published this epoch.
-    pub(super) fn is_plausible_from_owner(self, wall: WallSeconds) -> bool {
+    pub(super) fn is_plausible_from_owner(self, wall_clock: WallSeconds) -> bool {
         let is_accusation = false;
-        self.is_plausible(is_accusation, None, wall)
+        self.is_plausible(is_accusation, None, wall_clock)
     }
 
     /// Returns whether a claim may carry this epoch, given the member's `known` epoch and the wall-clock time.
     ///
-    /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall`.
+    /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall_clock`.
     /// `is_accusation` marks a claim made by another member, for which the limit is 24 hours, and whose incarnation
     /// number may be at most 2^20 ahead of the known one.
     #[must_use]
-    pub fn is_plausible(self, is_accusation: bool, known: Option<Epoch>, wall: WallSeconds) -> bool {
+    pub fn is_plausible(self, is_accusation: bool, known: Option<Epoch>, wall_clock: WallSeconds) -> bool {
         if known == Some(self) {
             return true;
         }
         let ahead_seconds_max =
             if is_accusation { AHEAD_SECONDS_MAX } else { AHEAD_SECONDS_MAX + REFUTATION_MARGIN_SECONDS };
-        if self.generation() > wall.0.saturating_add(ahead_seconds_max) {
+        if self.generation() > wall_clock.0.saturating_add(ahead_seconds_max) {
             return false;
         }
         let known_in_generation = known.filter(|known| known.generation() == self.generation());

@@ -145,10 +145,10 @@ impl Swim {
     }
 
     /// Handles the answer to a heal ping.
-    pub(super) fn handle_heal_ack(&mut self, header: &Header, to: Target) {
-        self.joining.record_member(to.address, header.source);
+    pub(super) fn handle_heal_ack(&mut self, header: &Header, responder: Target) {
+        self.joining.record_member(responder.address, header.source);
         if header.membership_hash != self.table.hash() {
-            self.compare_tables(to);
+            self.compare_tables(responder);
         }
     }
 }

@@ -158,12 +158,12 @@ impl Swim {
     /// Processes the answer to a join request.
     pub(super) fn handle_welcome(
         &mut self,
-        to: Target,
+        responder: Target,
         from: NodeId,
         cards: Vec<Card>,
         earlier_epoch_and_boot: Option<(Epoch, u32)>,
     ) {
-        self.joining.record_member(to.address, from);
+        self.joining.record_member(responder.address, from);
         if let Some((epoch, boot)) = earlier_epoch_and_boot {
             self.apply_own_id_claim(epoch, boot, None);
         }
@@ -173,7 +173,7 @@ impl Swim {
             self.apply_card(card, is_first_hand, should_gossip);
         }
         self.broadcasts.put(&self.table, MemberIndex::OWN);
-        self.compare_tables(to);
+        self.compare_tables(responder);
     }
 
     /// Updates the lifecycle state, which depends on whether live members are known.

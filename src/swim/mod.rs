@@ -203,7 +203,7 @@ impl Swim {
             roll_call: seed.stream("swim roll call", 0),
         };
         let own = LocalMember::start(&config, Epoch::at_start(wall, remembered));
-        let first_probe = now + random_delay(&mut rngs.probe, config.timing.period);
+        let first_probe_at = now + random_delay(&mut rngs.probe, config.timing.period);
         let lifecycle = if config.seeds.is_empty() { Lifecycle::Idle } else { Lifecycle::Joining };
         let mut swim = Swim {
             cluster_tag: message::tag_of(&config.cluster),
@@ -215,7 +215,7 @@ impl Swim {
             sender: Sender::start(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
-            probing: Probing::start(first_probe),
+            probing: Probing::start(first_probe_at),
             relays: Relays::default(),
             roll_call: RollCall::default(),
             healing: Healing::default(),
@@ -313,7 +313,7 @@ impl Swim {
     /// Returns the local view of a member, or `None` if the member is unknown.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<Member> {
-        self.table.find(id).map(|index| self.view(index))
+        self.table.find(id).map(|index| self.member_at(index))
     }
 
     /// Returns the latest metadata of a member that has arrived.
@@ -330,7 +330,7 @@ impl Swim {
     /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         let live = [MemberIndex::OWN].into_iter().chain(self.table.live().iter().copied());
-        live.chain(self.table.dead().iter().copied()).map(|index| self.view(index))
+        live.chain(self.table.dead().iter().copied()).map(|index| self.member_at(index))
     }
 
     /// Returns the counters of this member.
@@ -370,7 +370,7 @@ impl Swim {
         self.roll_call.assert_invariants();
     }
 
-    fn view(&self, index: MemberIndex) -> Member {
+    fn member_at(&self, index: MemberIndex) -> Member {
         let entry = self.table.entry(index);
         Member { record: self.table.record(index), state: entry.state, since: entry.since }
     }

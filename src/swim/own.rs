@@ -46,10 +46,10 @@ const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 const CLOCK_WITNESSES_MAX: usize = 16;
 
 impl RelativeStart {
-    fn of(duplicate: Epoch, own_epoch: Epoch) -> RelativeStart {
-        match duplicate.generation().cmp(&own_epoch.generation()) {
+    fn of(duplicate_epoch: Epoch, own_epoch: Epoch) -> RelativeStart {
+        match duplicate_epoch.generation().cmp(&own_epoch.generation()) {
             Ordering::Greater => RelativeStart::Later,
-            Ordering::Equal if duplicate.incarnation() == 0 => RelativeStart::InTheSameSecond,
+            Ordering::Equal if duplicate_epoch.incarnation() == 0 => RelativeStart::InTheSameSecond,
             Ordering::Equal | Ordering::Less => RelativeStart::Earlier,
         }
     }
@@ -139,9 +139,9 @@ impl Swim {
     /// Starts a later generation than the one in which this member has left, as a peer remembers it.
     pub(super) fn start_later_generation(&mut self, left_epoch: Epoch) {
         let own_epoch = self.own.record.epoch;
-        let is_current =
+        let is_in_left_generation =
             self.lifecycle != Lifecycle::Leaving && left_epoch.generation() >= own_epoch.generation();
-        if is_current && left_epoch.is_plausible_accusation(None, self.wall) {
+        if is_in_left_generation && left_epoch.is_plausible_accusation(None, self.wall) {
             self.publish_epoch(left_epoch.next_generation());
         }
     }
@@ -244,14 +244,14 @@ impl Swim {
     /// If the clock was so far ahead at the start that no member accepts this member's epoch, the member starts
     /// again with an epoch of the present: no peer can have stored the old one. If the epochs of other members
     /// are as far ahead, the local clock is wrong now, and the epoch stays.
-    pub(super) fn set_wall_clock(&mut self, wall: WallSeconds) {
-        self.wall = wall;
-        let is_ahead = |epoch: Epoch| !epoch.is_plausible_from_owner(wall);
+    pub(super) fn set_wall_clock(&mut self, wall_clock: WallSeconds) {
+        self.wall = wall_clock;
+        let is_ahead = |epoch: Epoch| !epoch.is_plausible_from_owner(wall_clock);
         // The first member is this one.
         let is_any_peer_ahead =
             || self.members().skip(1).take(CLOCK_WITNESSES_MAX).any(|peer| is_ahead(peer.record.epoch));
         if is_ahead(self.own.record.epoch) && !is_any_peer_ahead() {
-            self.publish_epoch(Epoch::at_start(wall, None));
+            self.publish_epoch(Epoch::at_start(wall_clock, None));
         }
     }
 

@@ -73,8 +73,8 @@ impl Probing {
     }
 
     fn has_sent_since(&self, id: NodeId, since: Instant) -> bool {
-        let (newest, oldest) = self.recent_senders.split_at(self.next_sender_slot);
-        let newest_first = newest.iter().rev().chain(oldest.iter().rev()).flatten();
+        let (before_next_slot, from_next_slot) = self.recent_senders.split_at(self.next_sender_slot);
+        let newest_first = before_next_slot.iter().rev().chain(from_next_slot.iter().rev()).flatten();
         newest_first.take_while(|sender| sender.received_at >= since).any(|sender| sender.id == id)
     }
 
@@ -171,11 +171,11 @@ impl Swim {
         let nack_after_ms = u16::try_from(nack_after.as_millis()).unwrap_or(u16::MAX);
         let body = Body::PingReq { target: id, nack_after_ms };
         let helpers = self.random_helpers(self.config.timing.helpers, id);
-        let targets: Vec<Target> = helpers.into_iter().map(|index| self.target_at(index)).collect();
+        let helper_targets: Vec<Target> = helpers.into_iter().map(|index| self.target_at(index)).collect();
         if let Some(probe) = &mut self.probing.current {
-            probe.helpers = targets.iter().filter_map(|target| target.id).collect();
+            probe.helpers = helper_targets.iter().filter_map(|target| target.id).collect();
         }
-        for helper in targets {
+        for helper in helper_targets {
             self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
         }
         if self.config.caution.stream_ping {

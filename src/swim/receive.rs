@@ -40,33 +40,38 @@ impl RateLimit {
 
 impl Swim {
     /// Processes a datagram, and keeps its buffer for reuse.
-    pub(super) fn receive(&mut self, from: NodeId, via: SocketAddr, bytes: Vec<u8>) -> Effect {
+    pub(super) fn receive(
+        &mut self,
+        sender_id: NodeId,
+        source_address: SocketAddr,
+        bytes: Vec<u8>,
+    ) -> Effect {
         let mut effect = Effect::Any;
-        if !self.rate_limit.try_spend(from, 1) {
+        if !self.rate_limit.try_spend(sender_id, 1) {
             self.stats.flooding += 1;
         } else if bytes.len() > DATAGRAM_BYTES_MAX {
-            self.reject_malformed(from, via, Malformed::TooLong);
+            self.reject_malformed(sender_id, source_address, Malformed::TooLong);
         } else {
             match Datagram::read(&bytes) {
-                Ok(datagram) => effect = self.accept(from, via, &datagram),
-                Err(malformed) => self.reject_malformed(from, via, malformed),
+                Ok(datagram) => effect = self.accept(sender_id, source_address, &datagram),
+                Err(malformed) => self.reject_malformed(sender_id, source_address, malformed),
             }
         }
         self.sender.reuse(bytes);
         effect
     }
 
-    fn reject_malformed(&mut self, from: NodeId, via: SocketAddr, malformed: Malformed) {
+    fn reject_malformed(&mut self, sender_id: NodeId, source_address: SocketAddr, malformed: Malformed) {
         *self.stats.malformed.entry(malformed).or_default() += 1;
         if malformed != Malformed::Version {
             return;
         }
-        let was_reported = self.report_version_mismatch(from);
+        let was_reported = self.report_version_mismatch(sender_id);
         if !was_reported {
             return;
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
-        let sender = Target { id: Some(from), address: via };
+        let sender = Target { id: Some(sender_id), address: source_address };
         self.send(sender, Kind::VersionMismatch, versions, NO_SEQUENCE, FirstItem::Nothing);
     }
 
@@ -80,17 +85,17 @@ impl Swim {
         is_due
     }
 
-    fn accept(&mut self, from: NodeId, via: SocketAddr, datagram: &Datagram<'_>) -> Effect {
+    fn accept(&mut self, sender_id: NodeId, source_address: SocketAddr, datagram: &Datagram<'_>) -> Effect {
         let header = &datagram.header;
         if header.cluster != self.cluster_tag {
             self.stats.foreign += 1;
             return Effect::Any;
         }
-        if header.source != from {
+        if header.source != sender_id {
             self.stats.forged += 1;
             return Effect::Any;
         }
-        if from == self.id() {
+        if sender_id == self.id() {
             // A datagram of this process may come back to it. One from another process shows this member's
             // certificate.
             if header.source_boot != self.own.record().boot {
@@ -98,7 +103,7 @@ impl Swim {
             }
             return Effect::Any;
         }
-        let sender = Target { id: Some(from), address: via };
+        let sender = Target { id: Some(sender_id), address: source_address };
         if header.destination.is_some_and(|id| id != self.id()) {
             self.stats.misdirected += 1;
             if header.kind != Kind::WrongNode {
@@ -107,10 +112,10 @@ impl Swim {
             return Effect::Any;
         }
         self.stats.received[header.kind.number()] += 1;
-        self.on_datagram_from(from);
-        self.roll_call.record_answer(from);
+        self.on_datagram_from(sender_id);
+        self.roll_call.record_answer(sender_id);
         for update in datagram.updates() {
-            self.apply_update(&update, from, Some(sender));
+            self.apply_update(&update, sender_id, Some(sender));
         }
         self.observe_sender(header);
         let changes_nothing =
@@ -125,16 +130,16 @@ impl Swim {
     }
 
     /// Applies one update from a member.
-    fn apply_update(&mut self, update: &Update<'_>, from: NodeId, reply_to: Option<Target>) {
+    fn apply_update(&mut self, update: &Update<'_>, sender_id: NodeId, reply_to: Option<Target>) {
         match *update {
             Update::Alive { record, metadata } => {
-                let is_first_hand = from == record.id;
+                let is_first_hand = sender_id == record.id;
                 let should_gossip = true;
                 self.apply_alive(&record, metadata, is_first_hand, should_gossip);
             }
             Update::Suspect { id, epoch, by } => self.apply_suspect(id, epoch, by, reply_to),
             Update::Dead { id, epoch } => self.apply_dead(id, epoch, reply_to),
-            Update::Left { id, epoch } => self.apply_left(id, epoch, from, reply_to),
+            Update::Left { id, epoch } => self.apply_left(id, epoch, sender_id, reply_to),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 /// nack.
 const RELAYS_MAX: usize = 256;
 /// Time after the nack in which an ack is still forwarded.
-const LINGER: Duration = Duration::from_secs(1);
+const ACK_WAIT_AFTER_NACK: Duration = Duration::from_secs(1);
 /// Maximum number of pings in progress for one requester.
 const RELAYS_PER_REQUESTER_MAX: usize = 8;
 /// Maximum time before the nack that a requester can ask for, in periods: the length of the slowest member's
@@ -71,7 +71,7 @@ impl Swim {
         let sequence = self.probing.next_sequence();
         let nack_delay = Duration::from_millis(u64::from(nack_after_ms.max(1)));
         let nack_at = self.now + nack_delay.min(self.period().saturating_mul(NACK_AFTER_PERIODS_MAX));
-        let expires_at = nack_at + LINGER;
+        let expires_at = nack_at + ACK_WAIT_AFTER_NACK;
         let relay =
             Relay { sequence, requester, requester_sequence, target, nack_at: Some(nack_at), expires_at };
         self.relays.pending.push_back(relay);

@@ -124,7 +124,7 @@ impl Swim {
         let due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
         let mut finished_members = Vec::new();
         for (_, id) in due_now {
-            let was_pinged = self.follow_up(id);
+            let was_pinged = self.ping_again_or_suspect(id);
             if !was_pinged {
                 finished_members.push(id);
             }
@@ -185,7 +185,7 @@ impl Swim {
     }
 
     /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.
-    fn follow_up(&mut self, id: NodeId) -> bool {
+    fn ping_again_or_suspect(&mut self, id: NodeId) -> bool {
         let silence = self.roll_call.silent[&id];
         let Some(index) = self.table.find(id) else { return false };
         let (state, epoch) = self.state_and_epoch(index);

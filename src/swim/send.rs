@@ -99,7 +99,7 @@ impl Swim {
         let bytes = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
         let bytes = bytes.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
         let mut writer = Writer::begin(bytes, self.config.datagram_max, &header, body);
-        if let Some(accusation) = self.accusation_of(to.id, first_item, kind) {
+        if let Some(accusation) = self.accusation_against(to.id, first_item, kind) {
             writer.push(&accusation);
         }
         if first_item == FirstItem::OwnRecord || self.broadcasts.len() > 0 {
@@ -159,7 +159,7 @@ impl Swim {
     /// Returns the suspicion that a datagram has to report to its receiver, if any (Lifeguard §4.3).
     ///
     /// That is the case if the receiver is a suspect or considered dead.
-    fn accusation_of(
+    fn accusation_against(
         &self,
         to: Option<NodeId>,
         first_item: FirstItem,
@@ -228,9 +228,9 @@ impl Swim {
         }
         if has_work && self.sender.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
-            let since_last = self.now.saturating_since(self.sender.last_gossip_at);
-            let delay = if since_last < interval {
-                interval - since_last
+            let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);
+            let delay = if since_last_gossip < interval {
+                interval - since_last_gossip
             } else {
                 random_delay(&mut self.rngs.gossip, interval)
             };
@@ -249,12 +249,12 @@ impl Swim {
         let extra_fanout = (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
         let fanout = self.config.timing.gossip_fanout;
         let fanout = (fanout + extra_fanout).min(FANOUT_MAX.max(fanout));
-        for turn in 0..fanout {
+        for datagram_number in 0..fanout {
             if self.broadcasts.len() == 0 {
                 return;
             }
             // The same member may be drawn twice. That is rare, and costs one datagram.
-            let may_be_dead = turn == 0;
+            let may_be_dead = datagram_number == 0;
             if let Some(to) = self.random_gossip_target(may_be_dead) {
                 self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
             }

@@ -52,8 +52,9 @@ impl TimeoutRange {
         if self.confirmations == 0 {
             return timeout_min;
         }
-        let share = (ln(confirmations + 1) * ONE / ln(usize::from(self.confirmations) + 1)).min(ONE);
-        timeout_max - scale(timeout_max - timeout_min, share)
+        let reduction_fixed_point =
+            (ln(confirmations + 1) * ONE / ln(usize::from(self.confirmations) + 1)).min(ONE);
+        timeout_max - scale(timeout_max - timeout_min, reduction_fixed_point)
     }
 }
 
@@ -88,7 +89,7 @@ impl Suspicion {
 
     /// Returns the time of the next action: the notice to the suspect, `notice_period` before the timeout, or the
     /// timeout.
-    fn due(&self, notice_period: Duration) -> Instant {
+    fn next_action_at(&self, notice_period: Duration) -> Instant {
         let timeout = self.deadline().saturating_since(self.started_at);
         self.started_at + if self.is_notified { timeout } else { timeout.saturating_sub(notice_period) }
     }
@@ -120,7 +121,7 @@ pub(super) struct Accuser {
 const NO_ACCUSER: u16 = 0;
 
 /// Returns a Fibonacci hash of the ID that is never [`NO_ACCUSER`].
-fn hash_of(accuser: NodeId) -> u16 {
+fn hash_accuser(accuser: NodeId) -> u16 {
     let mixed = accuser.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     u16::try_from(mixed).expect("the upper quarter fits").max(1)
 }
@@ -200,7 +201,7 @@ impl Suspicions {
         self.end(index);
         let Accusation { by, cause, zone, timeout_range, held_until } = accusation;
         let mut accusers = [NO_ACCUSER; ACCUSERS_MAX];
-        accusers[0] = hash_of(by);
+        accusers[0] = hash_accuser(by);
         let suspicion = Suspicion {
             started_at: now,
             timeout_range,
@@ -212,7 +213,7 @@ impl Suspicions {
             grace_until_ms: None,
             held_until: held_until.map(|until| millis_until(now, until)),
         };
-        self.by_due_time.insert((suspicion.due(self.notice_period), index));
+        self.by_due_time.insert((suspicion.next_action_at(self.notice_period), index));
         self.by_member.insert(index, suspicion);
         *self.count_by_zone.entry(zone).or_default() += 1;
     }
@@ -220,9 +221,9 @@ impl Suspicions {
     /// Changes a suspicion, and updates its position in the timer order.
     fn change<T>(&mut self, index: MemberIndex, change: impl FnOnce(&mut Suspicion) -> T) -> Option<T> {
         let suspicion = self.by_member.get_mut(index)?;
-        self.by_due_time.remove(&(suspicion.due(self.notice_period), index));
+        self.by_due_time.remove(&(suspicion.next_action_at(self.notice_period), index));
         let result = change(suspicion);
-        self.by_due_time.insert((suspicion.due(self.notice_period), index));
+        self.by_due_time.insert((suspicion.next_action_at(self.notice_period), index));
         Some(result)
     }
 
@@ -236,13 +237,13 @@ impl Suspicions {
             .by_member
             .entries
             .iter()
-            .map(|(index, suspicion)| (suspicion.due(notice_period), *index))
+            .map(|(index, suspicion)| (suspicion.next_action_at(notice_period), *index))
             .collect();
     }
 
     /// Adds an accuser. Returns whether it counts: it is new, and there were fewer than k confirmations.
     pub(super) fn confirm(&mut self, index: MemberIndex, by: NodeId) -> bool {
-        let accuser_hash = hash_of(by);
+        let accuser_hash = hash_accuser(by);
         // During a mass suspicion, most accusations are repetitions. One that changes nothing costs a single
         // lookup.
         let is_new =
@@ -264,14 +265,14 @@ impl Suspicions {
     /// one shortly after the other, and the first reports would delay all others. Returns whether this was the
     /// first report.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
-        let is_first = self.change(index, |suspicion| {
-            let is_first = suspicion.grace_until_ms.is_none();
+        let is_first_report = self.change(index, |suspicion| {
+            let is_first_report = suspicion.grace_until_ms.is_none();
             let grace_ms = millis_until(suspicion.started_at, grace_until.min(suspicion.deadline()));
             suspicion.grace_until_ms.get_or_insert(grace_ms);
             suspicion.timeout_range.max_ms = suspicion.timeout_range.min_ms;
-            is_first
+            is_first_report
         });
-        is_first == Some(true)
+        is_first_report == Some(true)
     }
 
     /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
@@ -286,7 +287,7 @@ impl Suspicions {
     /// Ends a suspicion, because the suspect refuted it or is dead.
     pub(super) fn end(&mut self, index: MemberIndex) {
         let Some(suspicion) = self.by_member.remove(index) else { return };
-        self.by_due_time.remove(&(suspicion.due(self.notice_period), index));
+        self.by_due_time.remove(&(suspicion.next_action_at(self.notice_period), index));
         let count = self.count_by_zone.get_mut(&suspicion.zone).expect("it was counted");
         *count -= 1;
         if *count == 0 {
@@ -326,8 +327,8 @@ impl Suspicions {
     }
 
     /// Extends all suspicions after a pause of this process, in which refutations may have been missed.
-    pub(super) fn extend(&mut self, by: Duration) {
-        self.change_all(|suspicion| suspicion.started_at = suspicion.started_at + by);
+    pub(super) fn extend(&mut self, duration: Duration) {
+        self.change_all(|suspicion| suspicion.started_at = suspicion.started_at + duration);
     }
 
     /// Postpones the timeout of all suspects that did not answer, due to a mass suspicion. They are notified

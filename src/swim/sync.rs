@@ -98,16 +98,16 @@ impl Syncing {
     }
 
     /// Gives notified members more time after a pause of this process. Refutations may have been missed in it.
-    pub(super) fn extend(&mut self, by: Duration) {
+    pub(super) fn extend(&mut self, duration: Duration) {
         for notice in &mut self.notified {
-            notice.deadline = notice.deadline + by;
+            notice.deadline = notice.deadline + duration;
         }
     }
 }
 
 impl Swim {
     /// Compares the membership hash in a header with the local one. Starts a table comparison if needed.
-    pub(super) fn compare_hash(&mut self, header: &Header, from: Target) {
+    pub(super) fn compare_hash(&mut self, header: &Header, peer: Target) {
         if header.membership_hash == self.table.hash() {
             self.syncing.consecutive_matches = self.syncing.consecutive_matches.saturating_add(1);
             self.syncing.is_incomplete = false;
@@ -122,8 +122,8 @@ impl Swim {
         let is_gossip_settled = self.is_settled() && header.is_settled;
         let is_gossip_overwhelmed = self.is_overwhelmed() || header.is_overwhelmed;
         let is_due = is_gossip_settled || is_gossip_overwhelmed || self.syncing.is_incomplete;
-        if is_due && self.may_sync_with(from) {
-            self.compare_tables(from);
+        if is_due && self.may_sync_with(peer) {
+            self.compare_tables(peer);
         }
     }
 
@@ -131,8 +131,8 @@ impl Swim {
     ///
     /// Such datagrams make this member send requests. A sender that does not answer them must not block
     /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
-    fn may_sync_with(&self, from: Target) -> bool {
-        let is_same_peer = |other: &Target| other.id == from.id;
+    fn may_sync_with(&self, peer: Target) -> bool {
+        let is_same_peer = |other: &Target| other.id == peer.id;
         let has_failed = !self.table.live().is_empty()
             && self
                 .syncing
@@ -225,17 +225,22 @@ impl Swim {
     }
 
     /// Processes the differences: determines which records to request and which to send.
-    pub(super) fn handle_differences(&mut self, from: Target, mut buckets: Vec<u8>, mut entries: Vec<Known>) {
+    pub(super) fn handle_differences(
+        &mut self,
+        peer: Target,
+        mut buckets: Vec<u8>,
+        mut remote_entries: Vec<Known>,
+    ) {
         buckets.sort_unstable();
         buckets.dedup();
-        entries.truncate(RECEIVED_ENTRIES_MAX);
-        entries.sort_unstable_by_key(|summary| summary.id);
-        entries.dedup_by_key(|summary| summary.id);
+        remote_entries.truncate(RECEIVED_ENTRIES_MAX);
+        remote_entries.sort_unstable_by_key(|summary| summary.id);
+        remote_entries.dedup_by_key(|summary| summary.id);
         let mut wanted = Vec::new();
         let mut cards = Vec::new();
         let mut accused = Vec::new();
-        for remote in &entries {
-            match self.compare_entry(*remote, from) {
+        for remote in &remote_entries {
+            match self.compare_entry(*remote, peer) {
                 EntryDiff::NoAction => {}
                 EntryDiff::RemoteIsNewer => wanted.push(remote.id),
                 EntryDiff::LocalIsNewer(index) => cards.extend(self.current_card(index)),
@@ -249,56 +254,57 @@ impl Swim {
             }
             for index in self.table.bucket(usize::from(bucket)) {
                 let entry = self.table.entry(index);
-                let is_mentioned = entries.binary_search_by_key(&entry.id(), |summary| summary.id).is_ok();
+                let is_mentioned =
+                    remote_entries.binary_search_by_key(&entry.id(), |summary| summary.id).is_ok();
                 if !is_mentioned && entry.state.is_live() {
                     cards.extend(self.current_card(index));
                 }
             }
         }
-        let is_empty = wanted.is_empty() && cards.is_empty() && accused.is_empty();
+        let has_nothing_to_exchange = wanted.is_empty() && cards.is_empty() && accused.is_empty();
         let question = Question::Exchange { wanted, cards, accused };
-        if is_empty || !self.send_request(from, Purpose::Exchange, question) {
-            self.end_sync(from);
+        if has_nothing_to_exchange || !self.send_request(peer, Purpose::Exchange, question) {
+            self.end_sync(peer);
         }
     }
 
     /// Compares the other side's entry for a member with the local one.
-    fn compare_entry(&mut self, remote: Known, from: Target) -> EntryDiff {
+    fn compare_entry(&mut self, remote: Known, peer: Target) -> EntryDiff {
         let Some(index) = self.table.find(remote.id) else {
             return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::NoAction };
         };
         if remote.id == self.config.id && remote.state == State::Left {
             self.start_later_generation(remote.epoch);
         }
-        let (state, epoch) = self.state_and_epoch(index);
+        let (local_state, local_epoch) = self.state_and_epoch(index);
         let local_hash = self.table.record_hash(index);
         let remote_hash = remote.word;
         // A hash of 0 means that the record for the epoch has not arrived.
         let has_local_record = local_hash != 0;
         let has_remote_record = remote_hash != 0;
         let do_records_differ = has_local_record && has_remote_record && remote_hash != local_hash;
-        let is_disputed = remote.epoch == epoch && do_records_differ;
-        if is_disputed && state.is_live() && remote.state.is_live() {
+        let is_disputed = remote.epoch == local_epoch && do_records_differ;
+        if is_disputed && local_state.is_live() && remote.state.is_live() {
             // Only the owner knows which record is correct. A new epoch resolves the conflict.
-            self.accuse(remote.id, epoch);
+            self.accuse(remote.id, local_epoch);
             return EntryDiff::NoAction;
         }
-        if remote.state == State::Left && from.id == Some(remote.id) {
+        if remote.state == State::Left && peer.id == Some(remote.id) {
             self.apply_left(remote.id, remote.epoch, remote.id, None);
             return EntryDiff::NoAction;
         }
-        let is_record_missing = remote.epoch == epoch && !has_local_record && has_remote_record;
-        match (state.is_live(), remote.state.is_live()) {
+        let is_record_missing = remote.epoch == local_epoch && !has_local_record && has_remote_record;
+        match (local_state.is_live(), remote.state.is_live()) {
             (true, true) if is_record_missing => EntryDiff::RemoteIsNewer,
-            (true, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
-            (true, true) if remote.epoch < epoch => EntryDiff::LocalIsNewer(index),
-            (true, false) if remote.epoch >= epoch => {
+            (true, true) if remote.epoch > local_epoch => EntryDiff::RemoteIsNewer,
+            (true, true) if remote.epoch < local_epoch => EntryDiff::LocalIsNewer(index),
+            (true, false) if remote.epoch >= local_epoch => {
                 self.accuse(remote.id, remote.epoch);
                 EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
-            (false, true) if remote.epoch > epoch => EntryDiff::RemoteIsNewer,
-            (false, true) => EntryDiff::DeadHere(epoch),
+            (false, true) if remote.epoch > local_epoch => EntryDiff::RemoteIsNewer,
+            (false, true) => EntryDiff::DeadHere(local_epoch),
             (true, true) | (false, false) => EntryDiff::NoAction,
         }
     }
@@ -320,9 +326,9 @@ impl Swim {
         Answer::Exchanged { cards, accused: dead_here }
     }
 
-    pub(super) fn handle_exchanged(&mut self, from: Target, cards: Vec<Card>, accused: Vec<(NodeId, Epoch)>) {
-        self.end_sync(from);
-        self.apply_cards(cards, from.id);
+    pub(super) fn handle_exchanged(&mut self, peer: Target, cards: Vec<Card>, accused: Vec<(NodeId, Epoch)>) {
+        self.end_sync(peer);
+        self.apply_cards(cards, peer.id);
         self.accuse_all(accused);
     }
 

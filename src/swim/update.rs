@@ -27,9 +27,9 @@ const NOTICES_MAX: usize = 64;
 const RECENT_DEATHS_MAX: usize = 64;
 
 impl Tombstones {
-    fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, is_reachable: bool) {
+    fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, may_be_reachable: bool) {
         self.by_expiry.push_back(Tombstone { expires_at, id, epoch });
-        if !is_reachable {
+        if !may_be_reachable {
             return;
         }
         if self.recent_deaths.len() == RECENT_DEATHS_MAX {
@@ -83,8 +83,8 @@ impl Swim {
             self.apply_same_epoch(index, record, metadata);
             return;
         }
-        let known = known_index.map(|index| self.state_and_epoch(index));
-        if check_claim(Claim::Alive, record.epoch, known) != Verdict::Accept {
+        let known_state_and_epoch = known_index.map(|index| self.state_and_epoch(index));
+        if check_claim(Claim::Alive, record.epoch, known_state_and_epoch) != Verdict::Accept {
             return;
         }
         if known_index.is_none() && self.table.len() >= self.config.members_max {
@@ -150,7 +150,7 @@ impl Swim {
     }
 
     pub(super) fn apply_suspect(&mut self, id: NodeId, epoch: Epoch, by: NodeId, reply_to: Option<Target>) {
-        if !self.screen_accusation(id, epoch, Some(by), reply_to) {
+        if !self.admit_accusation(id, epoch, Some(by), reply_to) {
             return;
         }
         let known_index = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
@@ -198,13 +198,13 @@ impl Swim {
         let member_count = self.table.size();
         let timeout_min = timing.min_suspicion_timeout(member_count);
         let timeout_max = timing.max_suspicion_timeout(member_count);
-        let is_fixed = cause != Cause::Silence || !self.config.caution.confirmation;
-        let confirmations = if is_fixed { 0 } else { timing.confirmations(member_count) };
+        let has_fixed_timeout = cause != Cause::Silence || !self.config.caution.confirmation;
+        let confirmations = if has_fixed_timeout { 0 } else { timing.confirmations(member_count) };
         TimeoutRange::new(timeout_min, timeout_max, confirmations)
     }
 
     pub(super) fn apply_dead(&mut self, id: NodeId, epoch: Epoch, reply_to: Option<Target>) {
-        if !self.screen_accusation(id, epoch, None, reply_to) {
+        if !self.admit_accusation(id, epoch, None, reply_to) {
             return;
         }
         let known_index = self.table.find(id);
@@ -239,15 +239,15 @@ impl Swim {
             self.suspect(index, epoch, self.config.id, Cause::PossiblyGone);
             return true;
         }
-        let is_first = self.suspicions.shorten_on_dead_claim(index, self.now + self.period());
-        if is_first {
+        let is_first_report = self.suspicions.shorten_on_dead_claim(index, self.now + self.period());
+        if is_first_report {
             self.accuse(self.table.entry(index).id(), epoch);
         }
         true
     }
 
     pub(super) fn apply_left(&mut self, id: NodeId, epoch: Epoch, from: NodeId, reply_to: Option<Target>) {
-        if !self.screen_accusation(id, epoch, None, reply_to) {
+        if !self.admit_accusation(id, epoch, None, reply_to) {
             return;
         }
         let known_index = self.table.find(id);
@@ -286,15 +286,15 @@ impl Swim {
     /// Returns whether a Suspect, Dead or Left claim is to be compared with the table.
     ///
     /// Claims against this member are refuted here, and claims with implausible epochs are dropped.
-    fn screen_accusation(
+    fn admit_accusation(
         &mut self,
         id: NodeId,
         epoch: Epoch,
-        by: Option<NodeId>,
+        accuser: Option<NodeId>,
         reply_to: Option<Target>,
     ) -> bool {
         if id == self.config.id {
-            self.handle_own_accusation(epoch, by, reply_to);
+            self.handle_own_accusation(epoch, accuser, reply_to);
             return false;
         }
         let known_epoch = self.table.find(id).map(|index| self.table.entry(index).epoch);
@@ -324,8 +324,8 @@ impl Swim {
             }
         }
         let expires_at = self.now + self.config.timing.retention;
-        let is_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
-        self.tombstones.add(id, epoch, self.now, expires_at, is_reachable);
+        let may_be_reachable = state == State::Dead && !self.table.entry(index).is_address_unknown();
+        self.tombstones.add(id, epoch, self.now, expires_at, may_be_reachable);
         self.broadcasts.put(&self.table, index);
         self.limit_tombstones();
     }
@@ -340,8 +340,8 @@ impl Swim {
         let record = Record { id, epoch, address, boot: 0, zone: 0, metadata_version: 0, metadata_hash: 0 };
         let now_seconds = self.now_seconds();
         let index = self.table.insert(&record, state, now_seconds, &mut self.rngs.order);
-        let is_reachable = false;
-        self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, is_reachable);
+        let may_be_reachable = false;
+        self.tombstones.add(id, epoch, self.now, self.now + self.config.timing.retention, may_be_reachable);
         self.broadcasts.put(&self.table, index);
         self.limit_tombstones();
     }

@@ -443,7 +443,7 @@ pub(super) struct Writer {
     bytes: Vec<u8>,
     bytes_max: usize,
     generation: u32,
-    updates: usize,
+    update_count: usize,
 }
 
 impl Writer {
@@ -465,7 +465,7 @@ impl Writer {
         head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
         head[42..HEADER_BYTES].copy_from_slice(&header.membership_hash.to_le_bytes());
         let mut writer =
-            Writer { bytes, bytes_max, generation: header.source_epoch.generation(), updates: 0 };
+            Writer { bytes, bytes_max, generation: header.source_epoch.generation(), update_count: 0 };
         writer.body(body);
         let length = writer.bytes.len() - HEADER_BYTES - 1;
         writer.bytes[HEADER_BYTES] = u8::try_from(length).expect("a body is short");
@@ -486,7 +486,7 @@ impl Writer {
 
     /// Appends an update if it fits. Returns whether it did.
     pub(super) fn push(&mut self, update: &Update<'_>) -> bool {
-        if self.updates == UPDATES_MAX {
+        if self.update_count == UPDATES_MAX {
             return false;
         }
         let start = self.bytes.len();
@@ -500,7 +500,7 @@ impl Writer {
         }
         self.bytes[start] = kind;
         self.bytes[start + 1] = length;
-        self.updates += 1;
+        self.update_count += 1;
         true
     }
 
@@ -519,7 +519,7 @@ impl Writer {
     fn update(&mut self, update: &Update<'_>) -> u8 {
         match *update {
             Update::Alive { record, metadata } => {
-                self.subject(record.id, record.epoch);
+                self.id_and_epoch(record.id, record.epoch);
                 self.address(record.address);
                 self.bytes.extend_from_slice(&record.boot.to_le_bytes());
                 self.varint(u32::from(record.zone));
@@ -531,22 +531,22 @@ impl Writer {
                 if record.address.is_ipv6() { KIND_ALIVE_V6 } else { KIND_ALIVE_V4 }
             }
             Update::Suspect { id, epoch, by } => {
-                self.subject(id, epoch);
+                self.id_and_epoch(id, epoch);
                 self.node(by);
                 KIND_SUSPECT
             }
             Update::Dead { id, epoch } => {
-                self.subject(id, epoch);
+                self.id_and_epoch(id, epoch);
                 KIND_DEAD
             }
             Update::Left { id, epoch } => {
-                self.subject(id, epoch);
+                self.id_and_epoch(id, epoch);
                 KIND_LEFT
             }
         }
     }
 
-    fn subject(&mut self, id: NodeId, epoch: Epoch) {
+    fn id_and_epoch(&mut self, id: NodeId, epoch: Epoch) {
         self.node(id);
         self.varint(zigzag(epoch.generation().wrapping_sub(self.generation)));
         self.varint(epoch.incarnation());

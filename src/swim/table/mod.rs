@@ -98,7 +98,7 @@ impl Entry {
         Entry {
             id: Some(record.id),
             epoch: record.epoch,
-            host: host_of(address),
+            host: ip_tail_of(address),
             port: address.port,
             state,
             is_record_outdated: address.port == 0,
@@ -145,7 +145,7 @@ impl Details {
     }
 }
 
-fn host_of(address: CompactAddress) -> [u8; 4] {
+fn ip_tail_of(address: CompactAddress) -> [u8; 4] {
     let mut host = [0; 4];
     host.copy_from_slice(&address.ip[12..]);
     host
@@ -369,7 +369,7 @@ impl Table {
         self.set_details(index, Details::of(record));
         // The load factor stays at most 80%.
         if self.len() * 5 > self.cells.len() * 4 {
-            self.grow();
+            self.grow_cells();
         } else {
             self.add_to_cells(index);
         }
@@ -461,9 +461,9 @@ impl Table {
         if self.unprobed_count == 0 {
             self.unprobed_count = self.live.len();
         }
-        let chosen = random_below(rng, self.unprobed_count);
+        let chosen_position = random_below(rng, self.unprobed_count);
         self.unprobed_count -= 1;
-        self.swap_live(chosen, self.unprobed_count);
+        self.swap_live(chosen_position, self.unprobed_count);
         Some(self.live[self.unprobed_count])
     }
 
@@ -501,8 +501,8 @@ impl Table {
         assert_eq!(self.live.len() + self.dead.len() + 1, self.len(), "each is live or dead, but for us");
         assert!(self.unprobed_count <= self.live.len());
         let mut hash = self.fingerprint(MemberIndex::OWN);
-        for (array, is_live) in [(&self.live, true), (&self.dead, false)] {
-            for (position, index) in array.iter().enumerate() {
+        for (list, is_live) in [(&self.live, true), (&self.dead, false)] {
+            for (position, index) in list.iter().enumerate() {
                 let entry = &self.entries[index.as_usize()];
                 assert_eq!(entry.state.is_live(), is_live, "node {} is among the wrong ones", entry.id());
                 assert_eq!(self.position(*index), position);
@@ -622,8 +622,8 @@ impl Table {
 
     fn fingerprint(&self, index: MemberIndex) -> u64 {
         let entry = &self.entries[index.as_usize()];
-        let version = entry.id().value() ^ entry.epoch.value().rotate_left(17);
-        mix(mix(version) ^ u64::from(self.record_hash(index)))
+        let id_and_epoch = entry.id().value() ^ entry.epoch.value().rotate_left(17);
+        mix(mix(id_and_epoch) ^ u64::from(self.record_hash(index)))
     }
 
     /// Adds a member to the membership hash, or removes it.
@@ -670,7 +670,7 @@ impl Table {
         self.cells[gap] = None;
     }
 
-    fn grow(&mut self) {
+    fn grow_cells(&mut self) {
         self.cells = vec![None; self.cells.len() * 2];
         for position in 0..self.entries.len() {
             if self.entries[position].id.is_some() {
