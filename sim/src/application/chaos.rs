@@ -24,7 +24,7 @@ pub(super) struct Chaos {
     /// Limit of the time with random faults in one run, in milliseconds.
     fault_time_max_ms: u64,
     /// Time in the plan at which the next call begins.
-    planned_until: u64,
+    next_period_begins_at: u64,
     period_count: u64,
     active_periods: Vec<Period>,
 }
@@ -48,23 +48,23 @@ impl Chaos {
             context,
             generates_faults,
             fault_time_max_ms,
-            planned_until: 0,
+            next_period_begins_at: 0,
             period_count: 0,
             active_periods: Vec::new(),
         }
     }
 
     /// Returns the time of the run at which the last call in progress ends, if there is one.
-    pub(super) fn ends_at(&self) -> Option<u64> {
+    pub(super) fn last_period_ends_at(&self) -> Option<u64> {
         self.active_periods.iter().map(|period| period.to_run_time(period.plan_range.end)).max()
     }
 
     /// Begins a call for the next `length_ms` milliseconds of the plan, and returns its number.
     pub(super) fn begin(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
         let Context { site, journal, limits, .. } = &*self.context;
-        let plan_range =
-            self.planned_until..self.planned_until + length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
-        self.planned_until = plan_range.end;
+        let plan_range = self.next_period_begins_at
+            ..self.next_period_begins_at + length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
+        self.next_period_begins_at = plan_range.end;
         self.period_count += 1;
         let generator = self
             .generates_faults

@@ -331,8 +331,8 @@ impl Connections {
     }
 
     fn send(&self, from: SocketId, content: Content) {
-        let (host, retransmit_for_ms) = match &content {
-            Content::Connect { host, .. } => (*host, CONNECT_TIMEOUT_MS),
+        let (destination_host, retransmit_for_ms) = match &content {
+            Content::Connect { host: destination_host, .. } => (*destination_host, CONNECT_TIMEOUT_MS),
             Content::Segment { to, .. } | Content::Refusal { to } => (to.host, SEND_TIMEOUT_MS),
         };
         let is_from_process =
@@ -340,7 +340,7 @@ impl Connections {
         let text = content.describe();
         let envelope = Envelope {
             from: lane_of(from.host),
-            to: lane_of(host),
+            to: lane_of(destination_host),
             is_from_process,
             retransmit_for_ms,
             text,
@@ -352,7 +352,7 @@ impl Connections {
         let mut table = lock(&self.table);
         let id = table.allocate_id(host);
         let listener = match table.listener_at(host, destination.port()) {
-            Some(listener) if listener.accepts(destination) => listener,
+            Some(listener) if listener.is_bound_to_interface_of(destination) => listener,
             Some(_) | None => return self.send(id, Content::Refusal { to: from }),
         };
         listener.backlog.push_back(Endpoint { id, local: destination, peer: source });
@@ -492,7 +492,7 @@ impl Table {
 
 impl Listener {
     /// Checks whether it is bound to the interface of `destination`.
-    fn accepts(&self, destination: SocketAddr) -> bool {
+    fn is_bound_to_interface_of(&self, destination: SocketAddr) -> bool {
         let ip = self.address.ip();
         ip.is_unspecified() || ip.is_loopback() == destination.ip().is_loopback()
     }

@@ -32,7 +32,7 @@ pub(super) fn collect_events() -> DefaultGuard {
 
 /// The source of a `tracing` event.
 #[derive(Eq, PartialEq)]
-enum Source {
+enum EventSource {
     Application,
     /// A crate that the application has from a registry, such as an HTTP server.
     Library,
@@ -41,15 +41,15 @@ enum Source {
     Transport,
 }
 
-impl Source {
-    fn of(metadata: &Metadata<'_>) -> Source {
+impl EventSource {
+    fn of(metadata: &Metadata<'_>) -> EventSource {
         match metadata.module_path().unwrap_or(metadata.target()).split("::").next() {
-            Some("rivven_cluster") => Source::Node,
+            Some("rivven_cluster") => EventSource::Node,
             Some("rivven_sim" | "quinn" | "quinn_proto" | "quinn_udp" | "rustls" | "tokio") => {
-                Source::Transport
+                EventSource::Transport
             }
-            _ if metadata.file().is_some_and(|file| file.contains("/registry/src/")) => Source::Library,
-            Some(_) | None => Source::Application,
+            _ if metadata.file().is_some_and(|file| file.contains("/registry/src/")) => EventSource::Library,
+            Some(_) | None => EventSource::Application,
         }
     }
 }
@@ -96,11 +96,11 @@ struct Collector;
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        match Source::of(metadata) {
-            Source::Application => *metadata.level() <= Level::DEBUG,
-            Source::Library => *metadata.level() <= Level::INFO,
-            Source::Node => metadata.is_event() && *metadata.level() <= Level::INFO,
-            Source::Transport => false,
+        match EventSource::of(metadata) {
+            EventSource::Application => *metadata.level() <= Level::DEBUG,
+            EventSource::Library => *metadata.level() <= Level::INFO,
+            EventSource::Node => metadata.is_event() && *metadata.level() <= Level::INFO,
+            EventSource::Transport => false,
         }
     }
 
@@ -118,7 +118,7 @@ impl Subscriber for Collector {
         event.record(&mut event_text);
         let event_text = format!("{}{}", event_text.message, event_text.fields);
         let level = event.metadata().level();
-        if Source::of(event.metadata()) == Source::Node {
+        if EventSource::of(event.metadata()) == EventSource::Node {
             let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
             return journal.record_node_event(lane, &format!("{level:<5} {}", event_text.trim_start()));
         }

@@ -102,8 +102,8 @@ fn shrink(runner: &Runner, original: &Outcome, attempts: u64) -> Option<Outcome>
     } else {
         SHRINKING_BUDGET_MS
     };
-    let affordable_runs_per_attempt = budget_ms / attempts / until_ms;
-    let plans_max = affordable_runs_per_attempt.clamp(PLANS_MIN, PLANS_MAX);
+    let affordable_plan_count = budget_ms / attempts / until_ms;
+    let plans_max = affordable_plan_count.clamp(PLANS_MIN, PLANS_MAX);
     shrink_any(&original.plan, (), plans_max, &fails);
     smallest_failing_run.take()
 }

@@ -26,7 +26,7 @@ pub struct Failure {
 }
 
 /// Where the faults of a run have come from.
-pub(super) enum Source {
+pub(super) enum FaultOrigin {
     Seed,
     /// The file that the environment names.
     File(PathBuf),
@@ -36,11 +36,11 @@ pub(super) enum Source {
 
 impl Failure {
     /// Formats an explanation, and writes its plan, its timeline and its log.
-    pub(super) fn new(explanation: &Explanation, source: &Source, invocation: &Invocation) -> Failure {
+    pub(super) fn new(explanation: &Explanation, origin: &FaultOrigin, invocation: &Invocation) -> Failure {
         let Explanation { original, shrunk, nondeterminism } = explanation;
         let shown_run = shrunk.as_ref().unwrap_or(original);
         let seed = original.plan.seed;
-        let mut sections = vec![format!("seed {seed} fails {}", describe(defect_of(original)))];
+        let mut sections = vec![format!("seed {seed} fails {}", describe_defect(defect_of(original)))];
         if let Some(Nondeterminism { failure_count, difference }) = nondeterminism {
             sections.push(format!("The application is not deterministic: this failure occurs in {failure_count} of {REPETITIONS} runs.\n{difference}"));
         }
@@ -49,7 +49,7 @@ impl Failure {
             let total_count = original.plan.faults.len();
             sections.push(format!(
                 "With {remaining_count} of its {total_count} random faults, it fails {}",
-                describe(defect_of(shrunk))
+                describe_defect(defect_of(shrunk))
             ));
         }
         let fault_lines = shown_run.faults.iter().map(|window| describe_fault(&shown_run.plan, window));
@@ -66,17 +66,17 @@ impl Failure {
         let command_with_plan = |path: &Path| {
             format!("{PLAN_VARIABLE}={} {}", quote(&path.to_string_lossy()), invocation.command)
         };
-        let (file_stem, repeat_command) = match source {
-            Source::Seed => {
+        let (file_stem, repeat_command) = match origin {
+            FaultOrigin::Seed => {
                 (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.command))
             }
-            Source::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
-            Source::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
+            FaultOrigin::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
+            FaultOrigin::Code => (format!("seed-{seed}-replay"), invocation.command.clone()),
         };
         let plan_text = shown_run.plan.to_text();
         let trace_hash = original.hash();
         let mut footer_lines = vec![format!("Repeat:     {repeat_command}")];
-        if matches!(source, Source::Seed) {
+        if matches!(origin, FaultOrigin::Seed) {
             let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_text);
             footer_lines.push(format!(
                 "Run once:   {}",
@@ -104,8 +104,8 @@ impl Failure {
 
     /// Explains that no seed has reached some situations. `plan` has the first seed.
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
-        let unreached = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
-        let texts = Vec::from_iter(unreached.map(|situation| format!("{:?}", situation.text)));
+        let unreached_situations = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
+        let texts = Vec::from_iter(unreached_situations.map(|situation| format!("{:?}", situation.text)));
         if texts.is_empty() {
             return None;
         }
@@ -169,7 +169,7 @@ fn defect_of(outcome: &Outcome) -> &Defect {
     outcome.defect.as_ref().expect("only runs that have failed are explained")
 }
 
-fn describe(defect: &Defect) -> String {
+fn describe_defect(defect: &Defect) -> String {
     format!("at {}: {}", seconds(defect.at), defect.text.replace('\n', "\n    "))
 }
 

@@ -25,7 +25,7 @@ use core::ops::Range;
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::rng::Stream;
 
-use super::plan::{OTHER_KINDS, PROCESS_KINDS, Plan};
+use super::plan::{PROCESS_KINDS, Plan, SECONDARY_KINDS};
 use super::schedule::PAUSE_DELAY_MAX_MS;
 use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
@@ -90,9 +90,9 @@ enum CrashScope {
 }
 
 /// A long fault that ends when another host takes over.
-struct Takeover {
+struct AwaitedTakeover {
     window_ids: Range<u64>,
-    during: Range<u64>,
+    planned_time: Range<u64>,
     /// The hosts that have not been busy since it began.
     idle_hosts: Vec<u64>,
 }
@@ -115,29 +115,29 @@ pub(super) struct FaultGenerator {
     /// Whether short faults leave a quorum, without which no other host can take over.
     spares_quorum: bool,
     crash_scope: CrashScope,
-    takeover: Option<Takeover>,
-    next_short_at: u64,
+    awaited_takeover: Option<AwaitedTakeover>,
+    next_short_fault_at: u64,
     /// Time from which short faults rest, so that the next long one finds a busy host.
-    next_long_at: u64,
+    next_long_fault_at: u64,
     /// Whether any host has been busy. Some programs never are.
-    has_seen_work: bool,
+    has_seen_busy_host: bool,
     /// The faults that a new one can collide with.
     recent_faults: Vec<Window>,
 }
 
 impl FaultGenerator {
     pub(super) fn new(mut rng: Stream, period: &Range<u64>) -> FaultGenerator {
-        let length = period.end - period.start;
-        let startup_ends_at = period.start + STARTUP_TIME.min(length / 4);
+        let period_length = period.end - period.start;
+        let startup_ends_at = period.start + STARTUP_TIME.min(period_length / 4);
         // A time at the end of the period is never reached.
         let never = period.end;
-        let (next_short_at, next_long_at) = match rng.below(8) {
+        let (next_short_fault_at, next_long_fault_at) = match rng.below(8) {
             // Only short faults.
             0 | 1 => (period.start, never),
             // Short faults first.
-            2 => (period.start, startup_ends_at + rng.below(length / 2 + 1)),
+            2 => (period.start, startup_ends_at + rng.below(period_length / 2 + 1)),
             // A long fault first.
-            _ => (never, startup_ends_at + rng.below(length / 10 + 1)),
+            _ => (never, startup_ends_at + rng.below(period_length / 10 + 1)),
         };
         let long_length_min =
             if rng.chance(1, 2) { LEASE_OUTLASTING_LENGTH } else { RETRY_OUTLASTING_LENGTH };
@@ -145,16 +145,20 @@ impl FaultGenerator {
             ends: period.end,
             short_gap_max: *pick(&mut rng, &[500, 1500, 3000]),
             // A long period is for an application with long timeouts.
-            long_length_min: if rng.chance(1, 2) { long_length_min.max(length / 4) } else { long_length_min },
+            long_length_min: if rng.chance(1, 2) {
+                long_length_min.max(period_length / 4)
+            } else {
+                long_length_min
+            },
             spares_quorum: rng.chance(2, 3),
             crash_scope: *pick(
                 &mut rng,
                 &[CrashScope::Nowhere, CrashScope::OneHost(None), CrashScope::Anywhere, CrashScope::Anywhere],
             ),
-            takeover: None,
-            next_short_at,
-            next_long_at,
-            has_seen_work: false,
+            awaited_takeover: None,
+            next_short_fault_at,
+            next_long_fault_at,
+            has_seen_busy_host: false,
             recent_faults: Vec::new(),
             rng,
         }
@@ -167,8 +171,8 @@ impl FaultGenerator {
 
     /// Returns whether a fault may begin, or a takeover may end one, at `now`.
     pub(super) fn is_due(&self, now: u64) -> bool {
-        let is_fault_due = self.next_short_at.min(self.next_long_at) <= now;
-        now < self.ends && (is_fault_due || self.takeover.is_some())
+        let is_fault_due = self.next_short_fault_at.min(self.next_long_fault_at) <= now;
+        now < self.ends && (is_fault_due || self.awaited_takeover.is_some())
     }
 
     /// Shortens the long fault in the plan if another host has just taken over.
@@ -178,19 +182,19 @@ impl FaultGenerator {
         targets: &Targets,
         plan: &mut Plan,
     ) -> Option<ShortenedFault> {
-        let Takeover { window_ids, during, mut idle_hosts } = self.takeover.take()?;
-        if now >= during.end {
+        let AwaitedTakeover { window_ids, planned_time, mut idle_hosts } = self.awaited_takeover.take()?;
+        if now >= planned_time.end {
             return None;
         }
         let previous_idle_count = idle_hosts.len();
         idle_hosts.retain(|host| !targets.busy_hosts.contains(host));
         let has_taken_over = idle_hosts.len() < previous_idle_count;
-        if !has_taken_over || now < during.start + TAKEOVER_LENGTH_MIN {
-            self.takeover = Some(Takeover { window_ids, during, idle_hosts });
+        if !has_taken_over || now < planned_time.start + TAKEOVER_LENGTH_MIN {
+            self.awaited_takeover = Some(AwaitedTakeover { window_ids, planned_time, idle_hosts });
             return None;
         }
         // The first request of the successor takes a few milliseconds.
-        let ends = during.end.min(now + self.rng.between(1, 4));
+        let ends = planned_time.end.min(now + self.rng.between(1, 4));
         for window in plan
             .faults
             .iter_mut()
@@ -199,7 +203,7 @@ impl FaultGenerator {
         {
             window.ends = ends;
         }
-        self.next_short_at = self.next_short_at.min(ends);
+        self.next_short_fault_at = self.next_short_fault_at.min(ends);
         self.schedule_next_long_fault(ends);
         Some(ShortenedFault { window_ids, ends })
     }
@@ -208,16 +212,16 @@ impl FaultGenerator {
     pub(super) fn add_due_faults(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         self.recent_faults.retain(|window| window.ends + COLLISION_MARGIN > now);
         if !targets.busy_hosts.is_empty() {
-            self.has_seen_work = true;
+            self.has_seen_busy_host = true;
         }
-        if now < self.next_long_at {
-            if self.next_short_at <= now {
+        if now < self.next_long_fault_at {
+            if self.next_short_fault_at <= now {
                 self.add_short_fault(now, targets, plan);
             }
             return;
         }
-        let timeout = if self.has_seen_work { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
-        let can_wait = now < self.next_long_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.ends;
+        let timeout = if self.has_seen_busy_host { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
+        let can_wait = now < self.next_long_fault_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.ends;
         let waits_for_busy_host = targets.busy_hosts.is_empty() && can_wait;
         if !waits_for_busy_host {
             self.add_long_fault(now, targets, plan);
@@ -247,8 +251,8 @@ impl FaultGenerator {
         } else {
             consecutive_hosts(first_victim, 1, targets.host_count)
         };
-        let first_id = to_u64(plan.faults.len()) + 1;
-        let mut is_added = false;
+        let first_window_id = to_u64(plan.faults.len()) + 1;
+        let mut has_added_fault = false;
         for host in victims {
             let fault = if kind == FaultKind::Partition {
                 Fault::Partition { island: vec![host] }
@@ -256,22 +260,23 @@ impl FaultGenerator {
                 self.random_fault(kind, host, targets)
             };
             if self.try_add(plan, now..ends, fault) {
-                is_added = true;
+                has_added_fault = true;
             }
         }
-        if !is_added {
+        if !has_added_fault {
             return;
         }
         let overlaps_with_short_faults = !is_outage && self.rng.chance(1, 2);
-        self.next_short_at = if overlaps_with_short_faults { self.rng.between(now, ends) } else { ends };
+        self.next_short_fault_at =
+            if overlaps_with_short_faults { self.rng.between(now, ends) } else { ends };
         self.schedule_next_long_fault(ends);
         let ends_at_takeover = !is_outage && !ends_process(kind) && self.rng.chance(1, 2);
         if ends_at_takeover {
             let idle_hosts =
                 (1..=targets.host_count).filter(|host| !targets.busy_hosts.contains(host)).collect();
-            self.takeover = Some(Takeover {
-                window_ids: first_id..to_u64(plan.faults.len()) + 1,
-                during: now..ends,
+            self.awaited_takeover = Some(AwaitedTakeover {
+                window_ids: first_window_id..to_u64(plan.faults.len()) + 1,
+                planned_time: now..ends,
                 idle_hosts,
             });
         }
@@ -279,20 +284,21 @@ impl FaultGenerator {
 
     fn schedule_next_long_fault(&mut self, previous_ends: u64) {
         let next_at = previous_ends + self.rng.between(4000, 12_000);
-        self.next_long_at = if next_at + LEASE_OUTLASTING_LENGTH < self.ends { next_at } else { self.ends };
+        self.next_long_fault_at =
+            if next_at + LEASE_OUTLASTING_LENGTH < self.ends { next_at } else { self.ends };
     }
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.next_short_at = now + self.rng.between(50, self.short_gap_max);
-        let other_kinds = fault_sampler(targets).kinds(|kind| OTHER_KINDS.contains(&kind));
-        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &other_kinds };
+        self.next_short_fault_at = now + self.rng.between(50, self.short_gap_max);
+        let secondary_kinds = fault_sampler(targets).kinds(|kind| SECONDARY_KINDS.contains(&kind));
+        let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &secondary_kinds };
         // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief ones leave time for the next.
-        let targets_files =
+        let interrupts_file_update =
             targets.has_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
-        let kind = *pick(&mut self.rng, if targets_files { &FILE_KINDS } else { kinds });
+        let kind = *pick(&mut self.rng, if interrupts_file_update { &FILE_KINDS } else { kinds });
         let kind = self.permitted_kind(kind);
         let length_range =
-            if targets_files { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
+            if interrupts_file_update { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
         let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.ends);
         let hits_several_hosts = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
         let victim_count = if hits_several_hosts { self.rng.between(1, targets.host_count + 1) } else { 1 };
@@ -456,7 +462,7 @@ mod tests {
             assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
             kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
         }
-        assert_eq!(kinds, PROCESS_KINDS.into_iter().chain(OTHER_KINDS).collect());
+        assert_eq!(kinds, PROCESS_KINDS.into_iter().chain(SECONDARY_KINDS).collect());
     }
 
     #[test]

@@ -42,7 +42,7 @@ struct Shared {
     /// `None` on a host that the test has added.
     config: Option<Config>,
     state: Mutex<State>,
-    on_sigterm: Notify,
+    sigterm_notify: Notify,
 }
 
 struct State {
@@ -70,7 +70,7 @@ impl Host {
             has_node: false,
             halt_reason: None,
         });
-        Host(Arc::new(Shared { context, kernel, config, state, on_sigterm: Notify::new() }))
+        Host(Arc::new(Shared { context, kernel, config, state, sigterm_notify: Notify::new() }))
     }
 
     /// Returns the number of the host, from 1. It is also the ID of its node.
@@ -163,7 +163,7 @@ impl Host {
         lock(&self.0.state).handles_sigterm = true;
         let shared = Arc::clone(&self.0);
         async move {
-            let signal = shared.on_sigterm.notified();
+            let signal = shared.sigterm_notify.notified();
             if !lock(&shared.state).has_received_sigterm {
                 signal.await;
             }
@@ -188,7 +188,7 @@ impl Host {
     pub(super) fn send_sigterm(&self) -> bool {
         let mut state = lock(&self.0.state);
         state.has_received_sigterm = true;
-        self.0.on_sigterm.notify_waiters();
+        self.0.sigterm_notify.notify_waiters();
         state.handles_sigterm
     }
 

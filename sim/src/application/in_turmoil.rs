@@ -164,10 +164,15 @@ impl TurmoilCluster {
         let environment = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
         let seed = environment.entropy;
         hardware.cut(Cut::Lost, seed.stream("power loss", 0));
-        let durable = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
+        let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
         let storage = site.disk(id, hardware, &config, seed);
-        let parts =
-            Parts { seams: environment, gossip: None, storage, durable, clock: hardware.clock.clone() };
+        let parts = Parts {
+            seams: environment,
+            gossip: None,
+            storage,
+            durable: durable_state,
+            clock: hardware.clock.clone(),
+        };
         let bind_address = SocketAddr::new(turmoil::lookup(host), PORT);
         let node_credentials = credentials(Caller::Node(config.id), 0);
         let builder = NodeBuilder::new(config, bind_address, PathBuf::new(), node_credentials);

@@ -28,16 +28,22 @@ impl Invocation {
         Invocation::new(&program, test_name, env::var("CARGO_PKG_NAME").ok(), Path::new(caller.file()))
     }
 
-    fn new(program: &Path, test_name: Option<String>, package: Option<String>, source: &Path) -> Invocation {
-        let stem = program.file_stem().unwrap_or_default().to_string_lossy();
-        let target = stem.rsplit_once('-').map_or(&*stem, |(target, _hash)| target);
+    fn new(
+        program: &Path,
+        test_name: Option<String>,
+        package: Option<String>,
+        source_file: &Path,
+    ) -> Invocation {
+        let program_stem = program.file_stem().unwrap_or_default().to_string_lossy();
+        let cargo_target =
+            program_stem.rsplit_once('-').map_or(&*program_stem, |(cargo_target, _hash)| cargo_target);
         let profile = profile_directory(program);
         let command = match (&test_name, profile, package) {
             (Some(test_name), Some(profile), Some(package)) => {
-                let profile = profile_flag(profile);
-                let target = target_flag(target, source);
+                let profile_flag = profile_flag(profile);
+                let target_flag = target_flag(cargo_target, source_file);
                 format!(
-                    "cargo test -p {package}{profile}{target} -- --include-ignored --exact {}",
+                    "cargo test -p {package}{profile_flag}{target_flag} -- --include-ignored --exact {}",
                     quote(test_name)
                 )
             }
@@ -50,13 +56,13 @@ impl Invocation {
             }
             (None, ..) => quote(&program.to_string_lossy()),
         };
-        let name = test_name.unwrap_or_else(|| target.to_owned());
+        let name = test_name.unwrap_or_else(|| cargo_target.to_owned());
         let target_directory = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let file_name = name
             .replace("::", ".")
             .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
         Invocation {
-            directory: target_directory.join("rivven-sim").join(target).join(file_name),
+            directory: target_directory.join("rivven-sim").join(cargo_target).join(file_name),
             name,
             command,
         }
@@ -65,8 +71,8 @@ impl Invocation {
     /// Writes a file about a run, and returns its path.
     pub(super) fn save(&self, name: &str, text: &str) -> io::Result<PathBuf> {
         let path = self.directory.join(name);
-        let written = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));
-        written.map_err(|error| {
+        let write_result = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));
+        write_result.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
         })?;
         Ok(path)
@@ -98,14 +104,14 @@ fn profile_flag(directory: &Path) -> String {
 }
 
 /// Returns the flag that selects a target, if the path of its source shows its kind. Cargo replaces hyphens in the name of a program.
-fn target_flag(target: &str, source: &Path) -> String {
+fn target_flag(cargo_target: &str, source_file: &Path) -> String {
     let path_components =
-        Vec::from_iter(source.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));
+        Vec::from_iter(source_file.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));
     let flag = path_components.windows(2).find_map(|pair| match pair {
-        [directory, name] if directory == "tests" && name.replace('-', "_") == target => {
+        [directory, name] if directory == "tests" && name.replace('-', "_") == cargo_target => {
             Some(format!(" --test {name}"))
         }
-        [directory, name] if directory == "examples" && name.replace('-', "_") == target => {
+        [directory, name] if directory == "examples" && name.replace('-', "_") == cargo_target => {
             Some(format!(" --example {name}"))
         }
         _ => None,
@@ -165,11 +171,11 @@ pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
             if path.is_relative() { "; a relative path starts in the directory of the package" } else { "" };
         panic!("cannot read {}, which {PLAN_VARIABLE} names: {error}{hint}", path.display())
     });
-    Some((path, decode(bytes)))
+    Some((path, decode_plan_text(bytes)))
 }
 
 /// Decodes UTF-8 or UTF-16. A plan is ASCII, so it is enough to drop the zero bytes and the byte order mark of UTF-16.
-fn decode(mut bytes: Vec<u8>) -> String {
+fn decode_plan_text(mut bytes: Vec<u8>) -> String {
     bytes.retain(|byte| ![0, 0xfe, 0xff].contains(byte));
     String::from_utf8_lossy_owned(bytes)
 }
@@ -180,7 +186,7 @@ mod tests {
 
     #[test]
     fn command_names_the_package_the_profile_and_the_target() {
-        for (program, source, flags) in [
+        for (program, source_file, flags) in [
             ("/w/target/debug/build/shop/01ab/out/my_test-01ab", "shop/tests/my-test.rs", " --test my-test"),
             (
                 "/w/target/release/build/shop/01ab/out/chaos-01ab",
@@ -198,7 +204,7 @@ mod tests {
                 Path::new(program),
                 Some("a::b".into()),
                 Some("shop".into()),
-                Path::new(source),
+                Path::new(source_file),
             );
             assert_eq!(
                 invocation.command,
@@ -219,7 +225,7 @@ mod tests {
     #[test]
     fn plan_may_be_saved_as_utf16() {
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(decode("\u{feff}{}\r\n".encode_utf16().flat_map(unit).collect()), "{}\r\n");
+            assert_eq!(decode_plan_text("\u{feff}{}\r\n".encode_utf16().flat_map(unit).collect()), "{}\r\n");
         }
     }
 

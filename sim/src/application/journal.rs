@@ -177,16 +177,16 @@ impl Journal {
     /// Runs destructors of an actor whose events and panics do not count, because a process that is killed would not run them.
     pub(super) fn run_as_killed(&self, actor: Lane, work: impl FnOnce()) {
         let previous_actor = core::mem::replace(&mut lock(&self.state).actor, actor);
-        self.in_mode(Mode::Killed, work);
+        self.run_in_mode(Mode::Killed, work);
         lock(&self.state).actor = previous_actor;
     }
 
     /// Runs destructors whose panics count, but whose events do not.
     pub(super) fn run_quietly(&self, work: impl FnOnce()) {
-        self.in_mode(Mode::Quiet, work);
+        self.run_in_mode(Mode::Quiet, work);
     }
 
-    fn in_mode(&self, mode: Mode, work: impl FnOnce()) {
+    fn run_in_mode(&self, mode: Mode, work: impl FnOnce()) {
         let previous_mode = core::mem::replace(&mut lock(&self.state).mode, mode);
         work();
         lock(&self.state).mode = previous_mode;
@@ -341,7 +341,7 @@ impl Journal {
     }
 
     /// Records that the test waits at this place, until the result is dropped.
-    pub(super) fn wait_at(&self, location: &'static Location<'static>) -> WaitGuard<'_> {
+    pub(super) fn track_wait(&self, location: &'static Location<'static>) -> WaitGuard<'_> {
         lock(&self.state).wait_locations.push(location);
         WaitGuard { journal: self, location }
     }

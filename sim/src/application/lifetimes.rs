@@ -20,12 +20,12 @@ pub(super) struct Lifetimes {
     error_after_fault_age_max: u64,
     /// The greatest age at a kill, or at the first fault of a process that has then returned an error.
     interruption_age_max: u64,
-    has_success: bool,
+    has_succeeded: bool,
 }
 
 impl Lifetimes {
     pub(super) fn record_success(&mut self) {
-        self.has_success = true;
+        self.has_succeeded = true;
     }
 
     pub(super) fn record_kill(&mut self, age: u64) {
@@ -54,7 +54,7 @@ impl Lifetimes {
         let has_failed_late =
             self.error_age_max.max(self.error_after_fault_age_max) >= failed_start_age_limit;
         let has_outlived_all_errors = self.interruption_age_max.max(age) > self.error_age_max;
-        let has_run = self.has_success || has_failed_late || has_outlived_all_errors;
+        let has_run = self.has_succeeded || has_failed_late || has_outlived_all_errors;
         self.error_count > 0 && !has_run
     }
 }

@@ -158,7 +158,7 @@ impl Messages {
     ///
     /// Returns the paused hosts that hold a message back.
     pub(super) fn advance(&self, now: u64, host_state: impl Fn(u64) -> HostState) -> BTreeSet<u64> {
-        let mut holding_hosts = BTreeSet::new();
+        let mut hosts_with_held_messages = BTreeSet::new();
         while !self.journal.has_failed()
             && let Some(message) = self.pop_due(now)
         {
@@ -167,9 +167,11 @@ impl Messages {
                 Stage::InProcess if self.is_released(sender, message.id.number) => {
                     self.transmit(now, message)
                 }
-                Stage::InProcess if self.predates_exit(sender, message.id.number) => self.give_up(message),
+                Stage::InProcess if self.was_sent_by_ended_process(sender, message.id.number) => {
+                    self.give_up(message)
+                }
                 Stage::InProcess if host_state(sender) == HostState::Paused => {
-                    holding_hosts.insert(sender);
+                    hosts_with_held_messages.insert(sender);
                     // Try again in the next millisecond. The time of the pause does not count towards the expiry.
                     self.schedule(now + 1, Message { expires_at: message.expires_at + 1, ..message });
                 }
@@ -181,7 +183,7 @@ impl Messages {
                 Stage::InFlight => self.deliver(message),
             }
         }
-        holding_hosts
+        hosts_with_held_messages
     }
 
     /// Sets whether half of the senders double their interval after each loss, as TCP does.
@@ -229,7 +231,7 @@ impl Messages {
             .is_some_and(|last_number| message_number <= *last_number)
     }
 
-    fn predates_exit(&self, host: u64, message_number: u64) -> bool {
+    fn was_sent_by_ended_process(&self, host: u64, message_number: u64) -> bool {
         lock(&self.state)
             .last_message_before_exit
             .get(&host)
@@ -277,9 +279,10 @@ impl Messages {
     fn retransmit(&self, now: u64, message: Message) {
         if now < message.expires_at {
             // Every second message backs off.
-            let backs_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
-            let delay_ms = if backs_off { message.retransmit_interval } else { RETRANSMIT_INTERVAL };
-            let next_interval = if backs_off { RETRANSMIT_INTERVAL_MAX.min(2 * delay_ms) } else { delay_ms };
+            let is_backing_off = lock(&self.state).is_backoff_enabled && message.id.number.is_multiple_of(2);
+            let delay_ms = if is_backing_off { message.retransmit_interval } else { RETRANSMIT_INTERVAL };
+            let next_interval =
+                if is_backing_off { RETRANSMIT_INTERVAL_MAX.min(2 * delay_ms) } else { delay_ms };
             self.schedule(
                 now + delay_ms,
                 Message { stage: Stage::Dropped, retransmit_interval: next_interval, ..message },

@@ -39,7 +39,7 @@ pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
     ]
 };
 /// The other faults. Raft and leases tolerate all of them, so there is no fault of a clock and none that loses synced data.
-pub(super) const OTHER_KINDS: [FaultKind; 15] = {
+pub(super) const SECONDARY_KINDS: [FaultKind; 15] = {
     use FaultKind::{Bridge, Clog, Delay, DiskFills, Duplication, FailedSync, Flapping, FullDisk, Loss};
     use FaultKind::{OneWay, Partition, ReorderedWrites, Reordering, SlowSync, TornWrites};
     [
@@ -202,7 +202,7 @@ impl Plan {
 fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
     let Window { id, begins, ends, fault } = window;
     let kind = fault.kind();
-    if !PROCESS_KINDS.contains(&kind) && !OTHER_KINDS.contains(&kind) {
+    if !PROCESS_KINDS.contains(&kind) && !SECONDARY_KINDS.contains(&kind) {
         return Some(format!("is of the kind {kind}, which is not simulated for applications"));
     }
     if let Some(host) = fault.nodes().into_iter().find(|host| !(1..=host_count).contains(host)) {

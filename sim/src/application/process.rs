@@ -36,7 +36,7 @@ pub(super) struct Process {
     exit: Rc<Cell<Option<Exit>>>,
     /// Simulated time of the start in milliseconds, and what the clock of the runtime showed then.
     started_at: u64,
-    origin: Instant,
+    runtime_started_at: Instant,
 }
 
 impl Process {
@@ -50,7 +50,7 @@ impl Process {
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
         let tasks = LocalSet::new();
         let exit = Rc::new(Cell::new(None));
-        let (origin, main) = {
+        let (runtime_started_at, main) = {
             let _guard = runtime.enter();
             let exit = Rc::clone(&exit);
             let main = async move {
@@ -70,13 +70,13 @@ impl Process {
             main,
             exit,
             started_at: journal.now(),
-            origin,
+            runtime_started_at,
         }
     }
 
     /// Runs the tasks at the time `now`, until all of them wait. Returns how `main` has ended, if it has.
     pub(super) fn step(&self, now: u64) -> Option<Exit> {
-        let step_start = self.origin + Duration::from_millis(now - self.started_at);
+        let step_start = self.runtime_started_at + Duration::from_millis(now - self.started_at);
         let step_end = step_start + Duration::from_millis(1);
         let run_one_millisecond = async {
             let paused_for = step_start.saturating_duration_since(Instant::now());

@@ -29,7 +29,7 @@ pub struct Resource<T>(Arc<Shared<T>>);
 struct Shared<T> {
     name: &'static str,
     model: Mutex<T>,
-    on_change: Notify,
+    change_notify: Notify,
     context: Arc<Context>,
 }
 
@@ -50,7 +50,7 @@ impl From<NoAnswer> for std::io::Error {
 
 impl<T: Send + 'static> Resource<T> {
     pub(super) fn new(name: &'static str, model: T, context: Arc<Context>) -> Resource<T> {
-        Resource(Arc::new(Shared { name, model: Mutex::new(model), on_change: Notify::new(), context }))
+        Resource(Arc::new(Shared { name, model: Mutex::new(model), change_notify: Notify::new(), context }))
     }
 
     /// Sends a function over the network, runs it on the model, and returns its result.
@@ -92,7 +92,7 @@ impl<T: Send + 'static> Resource<T> {
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         self.0.context.journal.stop_if_interrupted();
         let result = change(&mut lock(&self.0.model));
-        self.0.on_change.notify_waiters();
+        self.0.change_notify.notify_waiters();
         result
     }
 
@@ -104,9 +104,9 @@ impl<T: Send + 'static> Resource<T> {
         let location = Location::caller();
         async move {
             let journal = &self.0.context.journal;
-            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.wait_at(location));
+            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.track_wait(location));
             loop {
-                let next_change = self.0.on_change.notified();
+                let next_change = self.0.change_notify.notified();
                 match self.inspect(&mut find) {
                     Some(value) => return value,
                     None => next_change.await,

@@ -62,7 +62,7 @@ impl Runner {
         let thread_builder =
             thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
         let journal = Arc::new(Journal::new(plan, &self.settings.situations));
-        let (sender, outcomes) = mpsc::channel();
+        let (outcome_sender, outcome_receiver) = mpsc::channel();
         let settings = self.settings.clone();
         let test = Arc::clone(&self.test);
         let thread_journal = Arc::clone(&journal);
@@ -81,7 +81,7 @@ impl Runner {
                 thread_journal.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
             }
             if let Some(outcome) = thread_journal.conclude() {
-                let _ = sender.send(outcome);
+                let _ = outcome_sender.send(outcome);
             }
             if let Some(scheduler) = scheduler {
                 scheduler.tear_down();
@@ -89,17 +89,17 @@ impl Runner {
         };
         // A thread that hangs cannot be joined, so this one is detached. The channel closes when it has ended.
         thread_builder.spawn(thread_main).expect("the system can start a thread for the run");
-        watch(&journal, &outcomes, self.settings.watchdog)
+        run_watchdog(&journal, &outcome_receiver, self.settings.watchdog)
     }
 }
 
 /// Waits until a run has ended, or has made no progress for `timeout`.
-fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, timeout: Duration) -> Outcome {
+fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout: Duration) -> Outcome {
     let mut outcome = None;
     let mut last_step_count = 0;
     let mut idle_checks = 0;
     while idle_checks < IDLE_CHECKS_MAX {
-        match outcomes.recv_timeout(timeout / IDLE_CHECKS_MAX) {
+        match outcome_receiver.recv_timeout(timeout / IDLE_CHECKS_MAX) {
             Ok(final_outcome) => outcome = Some(final_outcome),
             Err(RecvTimeoutError::Timeout) => {
                 let step_count = journal.step_count();
@@ -123,5 +123,8 @@ fn watch(journal: &Journal, outcomes: &Receiver<Outcome>, timeout: Duration) -> 
          If it only computes for that long, raise `Simulation::watchdog`."
     );
     journal.fail(Cause::Watchdog, text);
-    journal.conclude().or_else(|| outcomes.recv().ok()).expect("one of the two threads concludes the run")
+    journal
+        .conclude()
+        .or_else(|| outcome_receiver.recv().ok())
+        .expect("one of the two threads concludes the run")
 }

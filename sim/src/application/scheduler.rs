@@ -88,12 +88,12 @@ impl Scheduler {
         for now in 0..until_ms {
             set_sim_nanos(now * MILLISECOND);
             self.journal.set_now(now);
-            let holding_hosts = self.deliver_messages(now);
+            let hosts_with_held_messages = self.deliver_messages(now);
             if self.check_for_failure() {
                 return;
             }
             match self.test.step(now) {
-                Some(Exit::Success) => return self.conclude(),
+                Some(Exit::Success) => return self.check_started_and_tally(),
                 Some(Exit::Error(error)) => {
                     return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
                 }
@@ -103,7 +103,7 @@ impl Scheduler {
             Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
-                let has_pending_call = holding_hosts.contains(&host);
+                let has_pending_call = hosts_with_held_messages.contains(&host);
                 let is_paused = self.world.controls.borrow().schedule.is_paused(host, now, has_pending_call);
                 if is_paused {
                     self.supervisor(host).skip_step();
@@ -114,7 +114,7 @@ impl Scheduler {
                     return;
                 }
             }
-            let has_random_faults = self.world.controls.borrow().chaos.ends_at().is_some();
+            let has_random_faults = self.world.controls.borrow().chaos.last_period_ends_at().is_some();
             if has_random_faults {
                 ms_with_faults += 1;
             } else {
@@ -133,8 +133,8 @@ impl Scheduler {
 
     /// Drops all processes and the test.
     pub(super) fn tear_down(mut self) {
-        for host in &mut self.supervisors {
-            host.kill(Cut::Killed);
+        for supervisor in &mut self.supervisors {
+            supervisor.kill(Cut::Killed);
         }
         // The programs may hold the world.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
@@ -151,8 +151,8 @@ impl Scheduler {
         // The models of the resources see the clock of the test.
         let _guard = self.test.enter();
         self.context.messages.advance(now, |host| {
-            let Controls { schedule, running_hosts: running, .. } = &*self.world.controls.borrow();
-            if schedule.is_powered_off(host) && !running.contains(&host) {
+            let Controls { schedule, running_hosts, .. } = &*self.world.controls.borrow();
+            if schedule.is_powered_off(host) && !running_hosts.contains(&host) {
                 HostState::PoweredOff
             } else if schedule.pauses(host).next().is_some() {
                 HostState::Paused
@@ -163,7 +163,7 @@ impl Scheduler {
     }
 
     /// Checks that a test which has ended has run its programs, and counts its faults.
-    fn conclude(&self) {
+    fn check_started_and_tally(&self) {
         // If there are hosts for nodes, the others are of no use without them.
         let node_count = to_usize(self.context.site.shape.nodes);
         let required_hosts = if node_count > 0 { &self.supervisors[..node_count] } else { &self.supervisors };
@@ -219,7 +219,7 @@ impl Scheduler {
         let have_random_faults_ended = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
             chaos.generate_due_faults(now, schedule);
-            chaos.ends_at().is_none()
+            chaos.last_period_ends_at().is_none()
         };
         // No borrow of the controls may last while a process is dropped, because its destructors may use the world.
         let next_change = || controls.borrow_mut().schedule.pop_due_change(now);
@@ -268,8 +268,10 @@ impl Scheduler {
         if begins && let Some(host) = crashed_host(fault) {
             let cut = if matches!(fault, Fault::Restart { .. }) { Cut::Killed } else { fault.power_cut() };
             // Only a random crash may wait for a change of a file.
-            let due_at = match self.world.controls.borrow().chaos.ends_at() {
-                Some(ends) if window.id < FIRST_SCRIPTED_ID => ends.min(now + CRASH_DELAY_MAX_MS),
+            let due_at = match self.world.controls.borrow().chaos.last_period_ends_at() {
+                Some(random_faults_end_at) if window.id < FIRST_SCRIPTED_ID => {
+                    random_faults_end_at.min(now + CRASH_DELAY_MAX_MS)
+                }
                 Some(_) | None => now,
             };
             self.supervisor(host).crash(window, cut, due_at);

@@ -50,13 +50,13 @@ impl Settings {
     /// If the test has made it invalid.
     pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
         let addresses = Vec::from_iter((1..=self.hosts).map(|host| Names::default().own(host).name()));
-        let initial = initial_config(seed, host, &addresses);
-        let mut config = initial.clone();
+        let default_config = initial_config(seed, host, &addresses);
+        let mut config = default_config.clone();
         for configure in &self.configure {
             configure(&mut config);
         }
-        let keeps_identity = config.id == initial.id && config.address == initial.address;
-        let keeps_discovery = config.peers == initial.peers && config.gossip.is_none();
+        let keeps_identity = config.id == default_config.id && config.address == default_config.address;
+        let keeps_discovery = config.peers == default_config.peers && config.gossip.is_none();
         assert!(
             keeps_identity && keeps_discovery,
             "`Simulation::configure` must not change `id`, `address`, `peers` or `gossip`"

@@ -12,7 +12,7 @@ use rivven_cluster::primitives::lock;
 
 use super::difference;
 use super::explanation::Explanation;
-use super::failure::{Failure, Source, describe_file};
+use super::failure::{Failure, FaultOrigin, describe_file};
 use super::invocation::{Invocation, selected_plan, selected_seeds};
 use super::journal::{Cause, Outcome};
 use super::plan::{FIRST_SCRIPTED_ID, Plan, PlanError};
@@ -203,7 +203,7 @@ impl Simulation {
     fn run_test(self, test: Test, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
-            let summary = replay(&runner, &plan, &Source::Code, invocation)?;
+            let summary = replay(&runner, &plan, &FaultOrigin::Code, invocation)?;
             return Ok(summary.unwrap_or_else(|| {
                 panic!(
                     "the test has ended before the first fault of its plan, so the replay has checked nothing"
@@ -213,7 +213,7 @@ impl Simulation {
         if let Some((path, text)) = selected_plan() {
             // A test may have several simulations, and the plan belongs to one of them.
             let mismatch = match Plan::parse(&text, runner.settings.hosts) {
-                Ok(plan) => match replay(&runner, &plan, &Source::File(path.clone()), invocation)? {
+                Ok(plan) => match replay(&runner, &plan, &FaultOrigin::File(path.clone()), invocation)? {
                     Some(summary) => return Ok(summary),
                     None => "the run has ended before the first fault".to_owned(),
                 },
@@ -233,7 +233,7 @@ impl Simulation {
         let is_single_seed_selected =
             seeds_from_environment.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
         let seeds = seeds_from_environment.unwrap_or(self.seeds.clone());
-        let has_all_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
+        let has_enough_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
         let first_plan = Plan::empty(seeds.start, runner.settings.hosts);
         let on_pass = |outcome: &Outcome| {
             if is_single_seed_selected {
@@ -241,10 +241,10 @@ impl Simulation {
             }
         };
         let summary = sweep(&runner, seeds, &on_pass).map_err(|outcome| {
-            Failure::new(&Explanation::of_seed(&runner, *outcome), &Source::Seed, invocation)
+            Failure::new(&Explanation::of_seed(&runner, *outcome), &FaultOrigin::Seed, invocation)
         })?;
         match Failure::of_unreached_situations(&summary, &first_plan) {
-            Some(failure) if has_all_seeds => Err(failure),
+            Some(failure) if has_enough_seeds => Err(failure),
             Some(_) | None => Ok(summary),
         }
     }
@@ -270,7 +270,7 @@ fn print_or_panic(result: Result<Summary, Failure>) {
 fn replay(
     runner: &Runner,
     plan: &Plan,
-    source: &Source,
+    origin: &FaultOrigin,
     invocation: &Invocation,
 ) -> Result<Option<Summary>, Failure> {
     let run = || runner.run_plan(plan, NO_TIME_LIMIT);
@@ -281,9 +281,9 @@ fn replay(
         return Ok(None);
     }
     if outcome.defect.is_some() {
-        return Err(Failure::new(&Explanation::without_reruns(outcome), source, invocation));
+        return Err(Failure::new(&Explanation::without_reruns(outcome), origin, invocation));
     }
-    if matches!(source, Source::File(_)) {
+    if matches!(origin, FaultOrigin::File(_)) {
         save_log(&outcome, &format!("seed-{}-replay", plan.seed), invocation);
     }
     let mut summary = Summary::new(&runner.settings.situations);

@@ -27,8 +27,8 @@ pub(super) struct Supervisor {
     journal: Arc<Journal>,
     kernel: Arc<Kernel>,
     /// `None` on a host that cannot have a node.
-    config: Option<Config>,
-    running: Option<Running>,
+    node_config: Option<Config>,
+    running_process: Option<RunningProcess>,
     /// Number of processes so far.
     process_count: u64,
     /// Time before which no process starts.
@@ -53,26 +53,26 @@ struct PendingCrash {
     due_at: u64,
 }
 
-struct Running {
+struct RunningProcess {
     process: Process,
     host: Host,
     /// Number of steps since SIGTERM.
     steps_since_sigterm: Option<u64>,
     is_paused: bool,
     /// Number of steps so far.
-    age: u64,
+    age_ms: u64,
     /// The age at which it first met a fault.
-    age_at_first_fault: Option<u64>,
+    age_at_first_fault_ms: Option<u64>,
 }
 
 impl Supervisor {
-    pub(super) fn new(context: &Arc<Context>, host: u64, config: Option<Config>) -> Supervisor {
+    pub(super) fn new(context: &Arc<Context>, host: u64, node_config: Option<Config>) -> Supervisor {
         Supervisor {
             context: Arc::clone(context),
             journal: Arc::clone(&context.journal),
             kernel: context.kernel(host),
-            config,
-            running: None,
+            node_config,
+            running_process: None,
             process_count: 0,
             restarts_at: 0,
             last_error: None,
@@ -86,7 +86,7 @@ impl Supervisor {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.running.is_some()
+        self.running_process.is_some()
     }
 
     /// Starts a process, unless there is one or the last one has only just ended.
@@ -100,30 +100,34 @@ impl Supervisor {
             self.journal.update_tally(|tally| tally.restarts += 1);
         }
         self.kernel.hardware.forget_ended_faults();
-        let host =
-            Host::new(Arc::clone(&self.context), Arc::clone(&self.kernel), self.config.clone(), self.seed());
-        let process = Process::start(self.lane(), &self.context, self.seed(), program(host.clone()));
-        self.running = Some(Running {
+        let host = Host::new(
+            Arc::clone(&self.context),
+            Arc::clone(&self.kernel),
+            self.node_config.clone(),
+            self.process_seed(),
+        );
+        let process = Process::start(self.lane(), &self.context, self.process_seed(), program(host.clone()));
+        self.running_process = Some(RunningProcess {
             process,
             host,
             steps_since_sigterm: None,
             is_paused: false,
-            age: 0,
-            age_at_first_fault: None,
+            age_ms: 0,
+            age_at_first_fault_ms: None,
         });
     }
 
     /// Runs the process for a millisecond, in which some fault is active if `has_fault`.
     pub(super) fn step(&mut self, now: u64, has_fault: bool) {
-        let Some(running) = &mut self.running else { return };
+        let Some(running) = &mut self.running_process else { return };
         running.is_paused = false;
         if let Some(steps) = &mut running.steps_since_sigterm {
             *steps += 1;
         }
         if has_fault {
-            running.age_at_first_fault.get_or_insert(running.age);
+            running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         }
-        running.age += 1;
+        running.age_ms += 1;
         let exit = running.process.step(now);
         if self.pending_crash.is_some() && self.journal.is_interrupted() {
             self.complete_crash();
@@ -139,7 +143,7 @@ impl Supervisor {
             Some(Exit::Error(error)) => {
                 // A node that has halted had started, so this error is no failed start.
                 if running.host.halt_reason().is_none() {
-                    self.lifetimes.record_error(running.age, running.age_at_first_fault);
+                    self.lifetimes.record_error(running.age_ms, running.age_at_first_fault_ms);
                 }
                 self.finish_exited_process(now, &format!("the process exits with an error: {error}"));
                 self.journal.update_tally(|tally| tally.record_situations(&error));
@@ -159,8 +163,8 @@ impl Supervisor {
 
     /// Lets a millisecond pass in which the process does not run.
     pub(super) fn skip_step(&mut self) {
-        let Some(running) = &mut self.running else { return };
-        running.age_at_first_fault.get_or_insert(running.age);
+        let Some(running) = &mut self.running_process else { return };
+        running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         if !running.is_paused {
             running.is_paused = true;
             self.journal.event(self.lane(), Kind::Input, "the pause takes effect");
@@ -171,7 +175,7 @@ impl Supervisor {
     /// Sends SIGTERM, unless the process has received it already.
     pub(super) fn terminate(&mut self, now: u64) {
         let lane = self.lane();
-        let Some(running) = &mut self.running else { return };
+        let Some(running) = &mut self.running_process else { return };
         if running.steps_since_sigterm.is_some() {
             return;
         }
@@ -225,7 +229,7 @@ impl Supervisor {
 
     /// Describes how the program has failed at each start, if it has.
     pub(super) fn describe_failure_to_start(&self) -> Option<String> {
-        let age = self.running.as_ref().map_or(0, |running| running.age);
+        let age = self.running_process.as_ref().map_or(0, |running| running.age_ms);
         let error = &self.last_error.as_ref()?.error;
         if !self.lifetimes.has_never_started(age) {
             return None;
@@ -240,7 +244,7 @@ impl Supervisor {
     pub(super) fn describe_problems(&self) -> Vec<String> {
         let host_name = self.journal.name_of(self.lane());
         let mut lines = Vec::new();
-        if let Some(running) = &self.running {
+        if let Some(running) = &self.running_process {
             if let Some(reason) = running.host.halt_reason() {
                 lines.push(format!(
                     "Node {} has halted ({reason}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
@@ -267,8 +271,8 @@ impl Supervisor {
 
     /// Ends the process without a trace of its destructors, which a process that is killed does not run.
     pub(super) fn kill(&mut self, cut: Cut) {
-        if let Some(running) = &self.running {
-            self.lifetimes.record_kill(running.age);
+        if let Some(running) = &self.running_process {
+            self.lifetimes.record_kill(running.age_ms);
         }
         self.cut_disk(cut);
         Arc::clone(&self.journal).run_as_killed(self.lane(), || self.drop_process(cut));
@@ -286,24 +290,24 @@ impl Supervisor {
     }
 
     fn cut_disk(&self, cut: Cut) {
-        self.kernel.hardware.cut(cut, self.seed().stream("cut", self.journal.now()));
+        self.kernel.hardware.cut(cut, self.process_seed().stream("cut", self.journal.now()));
     }
 
     fn drop_process(&mut self, cut: Cut) {
         let host = self.kernel.id;
         self.context.connections.end_process(host, cut);
-        if let Some(Running { process, .. }) = self.running.take() {
+        if let Some(RunningProcess { process, .. }) = self.running_process.take() {
             self.context.site.network.datagrams.end_process(ip_address(host), || process.end());
         }
     }
 
     fn delay_restart(&mut self, now: u64) {
-        self.restarts_at =
-            now + self.seed().stream("restart", 0).between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
+        self.restarts_at = now
+            + self.process_seed().stream("restart", 0).between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
     }
 
     /// Returns the seed of the latest process.
-    fn seed(&self) -> Seed {
+    fn process_seed(&self) -> Seed {
         self.context.site.seed.child("host", self.kernel.id).child("process", self.process_count)
     }
 

@@ -176,7 +176,7 @@ impl World {
     /// `docs/test/services.md#faults` lists the faults. If the test fails, they are shrunk. All calls of a run together
     /// may last ten times its [deadline](super::Simulation::deadline).
     pub async fn random_faults(&self, duration: Duration) {
-        let _period = PeriodGuard::begin(self, millis(duration));
+        let _period = RandomFaultsGuard::begin(self, millis(duration));
         sleep(duration).await;
         // The scheduler ends the last faults after this step.
         sleep(Duration::from_millis(1)).await;
@@ -185,13 +185,13 @@ impl World {
     /// Kills the process of a host. Everything that it has written survives.
     #[track_caller]
     pub fn crash(&self, host: u64) {
-        self.end_process(host, Fault::Restart { node: host });
+        self.crash_process(host, Fault::Restart { node: host });
     }
 
     /// Cuts the power of a host. Its process ends, and its disk loses all writes that were not synced.
     #[track_caller]
     pub fn power_loss(&self, host: u64) {
-        self.end_process(host, Fault::PowerLoss { node: host });
+        self.crash_process(host, Fault::PowerLoss { node: host });
     }
 
     /// Pauses all tasks of a host, as a suspended virtual machine or SIGSTOP does. Its clock keeps running.
@@ -283,7 +283,7 @@ impl World {
     }
 
     #[track_caller]
-    fn end_process(&self, host: u64, fault: Fault) {
+    fn crash_process(&self, host: u64, fault: Fault) {
         self.resume(host);
         let now = self.context.journal.now();
         let mut controls = self.controls.borrow_mut();
@@ -321,21 +321,21 @@ fn boxed_program(program: impl AsyncFn(Host) -> Result<(), Box<dyn Error>> + 'st
 }
 
 /// Ends a call of [`World::random_faults`] when it is dropped.
-struct PeriodGuard<'a> {
+struct RandomFaultsGuard<'a> {
     world: &'a World,
-    number: u64,
+    period_number: u64,
 }
 
-impl PeriodGuard<'_> {
-    fn begin(world: &World, length_ms: u64) -> PeriodGuard<'_> {
+impl RandomFaultsGuard<'_> {
+    fn begin(world: &World, length_ms: u64) -> RandomFaultsGuard<'_> {
         let Controls { chaos, schedule, .. } = &mut *world.controls.borrow_mut();
-        PeriodGuard { world, number: chaos.begin(length_ms, schedule) }
+        RandomFaultsGuard { world, period_number: chaos.begin(length_ms, schedule) }
     }
 }
 
-impl Drop for PeriodGuard<'_> {
+impl Drop for RandomFaultsGuard<'_> {
     fn drop(&mut self) {
         let Controls { chaos, schedule, .. } = &mut *self.world.controls.borrow_mut();
-        chaos.end(self.number, schedule);
+        chaos.end(self.period_number, schedule);
     }
 }

@@ -46,9 +46,9 @@ pub fn replay_and_print(
             let replayed = replay(&flight, &mut trace);
             (replayed.is_same(), describe_replay(&flight, &replayed), verdict(&flight, &replayed))
         }
-        Some(input) => {
-            let turn = Turn { input, then: Duration::from_secs(arguments.then) };
-            let branched = branch(&flight, turn, &mut trace).map_err(|error| error.to_string())?;
+        Some(input_number) => {
+            let branch_point = Turn { input: input_number, then: Duration::from_secs(arguments.then) };
+            let branched = branch(&flight, branch_point, &mut trace).map_err(|error| error.to_string())?;
             let verdict = branched.broken.clone().map(|text| Verdict { rule: "invariant".to_owned(), text });
             (branched.broken.is_none(), describe_branch(&branched, arguments), verdict)
         }
@@ -59,8 +59,8 @@ pub fn replay_and_print(
     }
     println!("trace: {} records\ntrace-hash: {:016x}", trace.records(), trace.hash());
     let mut command = format!("{} replay --flight {}", super::cargo_run_prefix(), path.display());
-    if let Some(input) = arguments.branch {
-        command = format!("{command} --branch {input} --then {}", arguments.then);
+    if let Some(input_number) = arguments.branch {
+        command = format!("{command} --branch {input_number} --then {}", arguments.then);
     }
     let title = format!("flight recording of node {}", flight.node());
     Ok(ReplayResult { has_passed, caption: Caption { title, command, about: lines, verdict } })

@@ -66,14 +66,14 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let mut result = match &arguments.plan {
         None => search_seeds(parameters),
         Some(path) => {
-            let plan = super::load_scenario(path)?;
+            let planned_scenario = super::load_scenario(path)?;
             let seeds = super::seed_range(parameters.from, parameters.seeds)?;
             let violated_rule = |seed| {
-                let report = run_scenario(&Scenario { seed, ..plan.clone() });
+                let report = run_scenario(&Scenario { seed, ..planned_scenario.clone() });
                 report.violation.map(|violation| violation.rule.to_string())
             };
             let result = first_failure(seeds, violated_rule);
-            HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..plan }), ..result }
+            HuntResult { scenario: result.seed.map(|seed| Scenario { seed, ..planned_scenario }), ..result }
         }
     };
     let started_at = Instant::now();

@@ -70,8 +70,8 @@ fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
         return Ok(());
     }
     let directory = path.parent().unwrap_or(Path::new("."));
-    let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, bytes));
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    let write_result = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, bytes));
+    write_result.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 /// Formats the `--ignore` flags for a replay command.

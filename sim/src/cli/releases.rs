@@ -88,23 +88,23 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 fn build_release(commit: &str) -> Result<Release, String> {
     let root = super::project_root();
     let directory = root.join("target/releases").join(commit);
-    let tree = directory.join("tree");
-    if !tree.join("Cargo.toml").exists() {
-        std::fs::create_dir_all(&tree)
-            .map_err(|error| format!("cannot create {}: {error}", tree.display()))?;
-        check_out(root, commit, &tree)?;
+    let release_tree = directory.join("tree");
+    if !release_tree.join("Cargo.toml").exists() {
+        std::fs::create_dir_all(&release_tree)
+            .map_err(|error| format!("cannot create {}: {error}", release_tree.display()))?;
+        check_out(root, commit, &release_tree)?;
     }
     let write_file = |file: &str, text: &str| super::write_if_changed(&directory.join(file), text.as_bytes());
     write_file("Cargo.toml", MANIFEST)?;
     write_file("examples/released_node/main.rs", include_str!("../../examples/released_node/main.rs"))?;
     write_file("src/cluster/releases/protocol.rs", include_str!("../cluster/releases/protocol.rs"))?;
     if !directory.join("Cargo.lock").exists() {
-        std::fs::copy(tree.join("Cargo.lock"), directory.join("Cargo.lock"))
+        std::fs::copy(release_tree.join("Cargo.lock"), directory.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
     }
     // The location of the trait `StateMachine` depends on the release.
-    let trait_source = super::read(&tree.join("src/state_machine.rs"))
-        .or_else(|_| super::read(&tree.join("src/application/state_machine/mod.rs")))?;
+    let trait_source = super::read(&release_tree.join("src/state_machine.rs"))
+        .or_else(|_| super::read(&release_tree.join("src/application/state_machine/mod.rs")))?;
     let target_directory = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&directory).args([
@@ -135,20 +135,20 @@ fn build_release(commit: &str) -> Result<Release, String> {
 /// Asks the program for the feature level of its release.
 fn query_release(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
-    let level = String::from_utf8_lossy(&output.stdout).trim().parse();
-    let feature_level =
-        level.map_err(|error| format!("{} did not print its feature level: {error}", program.display()))?;
+    let parsed_level = String::from_utf8_lossy(&output.stdout).trim().parse();
+    let feature_level = parsed_level
+        .map_err(|error| format!("{} did not print its feature level: {error}", program.display()))?;
     Ok(Release { program, feature_level })
 }
 
 /// Copies the files of a commit into a directory.
-fn check_out(root: &Path, commit: &str, tree: &Path) -> Result<(), String> {
+fn check_out(root: &Path, commit: &str, release_tree: &Path) -> Result<(), String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["archive", commit]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut archive = git.spawn().map_err(|error| format!("cannot start git: {error}"))?;
     let archive_stream = archive.stdout.take().map_or_else(Stdio::null, Stdio::from);
     let unpack_result =
-        run_to_success(Command::new("tar").arg("-x").arg("-C").arg(tree).stdin(archive_stream));
+        run_to_success(Command::new("tar").arg("-x").arg("-C").arg(release_tree).stdin(archive_stream));
     let output = archive.wait_with_output().map_err(|error| error.to_string())?;
     if output.status.success() {
         return unpack_result;

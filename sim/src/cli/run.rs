@@ -70,8 +70,8 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
     }
     let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let ignore_flags = super::ignore_flags(&arguments.ignore);
-    let replay = format!("{} replay {}{ignore_flags}", super::cargo_run_prefix(), file.display());
-    run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay)
+    let replay_command = format!("{} replay {}{ignore_flags}", super::cargo_run_prefix(), file.display());
+    run_and_print(&super::load_scenario(file)?, &arguments.ignore, &arguments.outputs, &replay_command)
 }
 
 fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String> {
@@ -91,8 +91,8 @@ fn run_and_print(
     if let Some(path) = &outputs.history {
         let mut file = create_file(path)?;
         let app = DefaultApp::new(&scenario.shape);
-        let written = report.history.write(&app, &mut file).and_then(|()| file.flush());
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        let write_result = report.history.write(&app, &mut file).and_then(|()| file.flush());
+        write_result.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
     print_report(scenario, &report, replay_command);
     Ok(report.violation.is_none())

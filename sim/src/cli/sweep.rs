@@ -107,13 +107,13 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         if let Some(violation) = &report.violation {
             let seed = scenario.seed;
-            let replay = arguments.selection.variation.replay_command(scenario);
+            let replay_command = arguments.selection.variation.replay_command(scenario);
             let commit = super::commit();
             bar.suspend(|| {
                 println!(
                     "seed {seed}: VIOLATION {violation}\n  commit {commit}, trace format {TRACE_FORMAT}"
                 );
-                println!("  replay: {replay}");
+                println!("  replay: {replay_command}");
             });
         }
         bar.inc(1);
@@ -168,7 +168,7 @@ pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, w
         print_tables(summary, parameters.world);
     }
     if summary.is_covering() {
-        print_gaps(summary, parameters.world);
+        print_coverage_gaps(summary, parameters.world);
     }
     let real_seconds = elapsed.as_secs_f64();
     let simulated_seconds = summary.simulated.as_secs_f64();
@@ -246,7 +246,7 @@ fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
-fn print_gaps(summary: &Summary, world: WorldKind) {
+fn print_coverage_gaps(summary: &Summary, world: WorldKind) {
     for kind in summary.ineffective_faults() {
         println!("NOT COVERED: {kind} had no effect in this sweep");
     }

@@ -58,7 +58,13 @@ enum Measurement {
 
 /// Runs the measurements. Returns whether all results are as expected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let Arguments { members: member_count, crashes: crash_count, long, ref only, .. } = *arguments;
+    let Arguments {
+        members: member_count,
+        crashes: crash_count,
+        long: includes_long_experiments,
+        only: ref selected_measurements,
+        ..
+    } = *arguments;
     let seed = arguments.seeds.seed;
     // With seeds, the command tests SWIM under random faults instead of measuring it.
     if arguments.seeds.are_requested() {
@@ -69,32 +75,34 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     println!("{member_count} members, seed {seed}");
     let mut unexpected_count = 0;
-    let mut print_gates = |gates: Vec<Gate>| {
-        for gate in gates {
-            let marker = if gate.holds { "  " } else { "!!" };
-            println!("{marker} {:<66} {:<18} {}", gate.name, gate.expected, gate.measured);
-            if !gate.holds {
+    let mut print_rows = |rows: Vec<Gate>| {
+        for row in rows {
+            let marker = if row.holds { "  " } else { "!!" };
+            println!("{marker} {:<66} {:<18} {}", row.name, row.expected, row.measured);
+            if !row.holds {
                 unexpected_count += 1;
             }
         }
     };
     let all_measurements = Measurement::value_variants().iter();
-    for measurement in all_measurements.filter(|measurement| only.is_empty() || only.contains(measurement)) {
-        print_gates(measure(*measurement, member_count, seed, crash_count));
+    for measurement in all_measurements
+        .filter(|measurement| selected_measurements.is_empty() || selected_measurements.contains(measurement))
+    {
+        print_rows(measure(*measurement, member_count, seed, crash_count));
     }
-    if long {
+    if includes_long_experiments {
         const MEMBERS: usize = 100;
         const MEMBER_HOURS: u64 = 300;
         const FAILURES_MIN: u64 = 2000;
         const PAUSES: u64 = 20;
-        print_gates(
+        print_rows(
             [10, 20].map(|loss_percent| false_deaths(MEMBERS, loss_percent, MEMBER_HOURS, seed)).to_vec(),
         );
-        print_gates(
+        print_rows(
             [5, 10, 20, 30].map(|loss_percent| false_suspicions(loss_percent, FAILURES_MIN, seed)).to_vec(),
         );
-        print_gates(vec![pause(MEMBERS, PAUSES, seed)]);
-        print_gates(lifeguard(seed));
+        print_rows(vec![pause(MEMBERS, PAUSES, seed)]);
+        print_rows(lifeguard(seed));
     }
     if unexpected_count == 0 {
         println!("all results are as expected");

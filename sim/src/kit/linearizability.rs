@@ -105,8 +105,8 @@ struct Search<'a> {
     operations: &'a [Operation],
     events: Vec<Event>,
     /// Next event of each event, and of the head of the list, which has the last index. `previous` is the reverse.
-    next: Vec<usize>,
-    previous: Vec<usize>,
+    next_event: Vec<usize>,
+    previous_event: Vec<usize>,
     /// Index of the return event of each operation.
     return_events: Vec<usize>,
 }
@@ -148,48 +148,48 @@ impl Search<'_> {
         // The head has the index `event_count`. It comes before the first event and after the last one.
         let next = (1..=event_count).chain([0]).collect();
         let previous = core::iter::once(event_count).chain(0..event_count).collect();
-        Search { operations, events, next, previous, return_events }
+        Search { operations, events, next_event: next, previous_event: previous, return_events }
     }
 
     /// Searches for a valid order, with backtracking.
     fn run(mut self) -> SearchResult {
         let head = self.events.len();
-        let mut state: RegisterValue = None;
+        let mut value: RegisterValue = None;
         // One bit for each operation that has been placed in the order.
-        let mut linearized = vec![0_u64; self.operations.len().div_ceil(64)];
+        let mut placed_bitmap = vec![0_u64; self.operations.len().div_ceil(64)];
         // The call event of each placed operation, with the state before it.
-        let mut choices: Vec<(usize, RegisterValue)> = Vec::new();
-        // The pairs of `linearized` and `state` that were already tried.
+        let mut placed_calls: Vec<(usize, RegisterValue)> = Vec::new();
+        // The pairs of `placed_bitmap` and `value` that were already tried.
         let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
-        let mut cursor = self.next[head];
+        let mut cursor = self.next_event[head];
         for _ in 0..STEPS_MAX {
-            if self.next[head] == head || self.operations.is_empty() {
+            if self.next_event[head] == head || self.operations.is_empty() {
                 return SearchResult::Linearizable;
             }
             if cursor != head && !self.events[cursor].is_return {
                 let operation_index = self.events[cursor].operation_index;
-                if let Some(new_state) = next_state(&self.operations[operation_index].action, &state) {
-                    toggle_bit(&mut linearized, operation_index);
-                    if visited.insert((linearized.clone(), new_state.clone())) {
-                        choices.push((cursor, core::mem::replace(&mut state, new_state)));
+                if let Some(new_value) = value_after(&self.operations[operation_index].action, &value) {
+                    toggle_bit(&mut placed_bitmap, operation_index);
+                    if visited.insert((placed_bitmap.clone(), new_value.clone())) {
+                        placed_calls.push((cursor, core::mem::replace(&mut value, new_value)));
                         self.unlink(cursor, operation_index);
-                        cursor = self.next[head];
+                        cursor = self.next_event[head];
                         continue;
                     }
-                    toggle_bit(&mut linearized, operation_index);
+                    toggle_bit(&mut placed_bitmap, operation_index);
                 }
-                cursor = self.next[cursor];
+                cursor = self.next_event[cursor];
                 continue;
             }
             // This operation has returned before it was placed in the order. Undo the last choice.
-            let Some((call_event, previous_state)) = choices.pop() else {
+            let Some((call_event, previous_value)) = placed_calls.pop() else {
                 return SearchResult::NotLinearizable;
             };
             let operation_index = self.events[call_event].operation_index;
-            toggle_bit(&mut linearized, operation_index);
-            state = previous_state;
+            toggle_bit(&mut placed_bitmap, operation_index);
+            value = previous_value;
             self.relink(call_event, operation_index);
-            cursor = self.next[call_event];
+            cursor = self.next_event[call_event];
         }
         SearchResult::StepLimitReached
     }
@@ -197,40 +197,40 @@ impl Search<'_> {
     /// Removes the call and the return of an operation from the list.
     fn unlink(&mut self, call_event: usize, operation_index: usize) {
         for index in [call_event, self.return_events[operation_index]] {
-            let previous = self.previous[index];
-            let next = self.next[index];
-            self.next[previous] = next;
-            self.previous[next] = previous;
+            let previous = self.previous_event[index];
+            let next = self.next_event[index];
+            self.next_event[previous] = next;
+            self.previous_event[next] = previous;
         }
     }
 
     /// Undoes [`unlink`](Self::unlink).
     fn relink(&mut self, call_event: usize, operation_index: usize) {
         for index in [self.return_events[operation_index], call_event] {
-            let previous = self.previous[index];
-            let next = self.next[index];
-            self.next[previous] = index;
-            self.previous[next] = index;
+            let previous = self.previous_event[index];
+            let next = self.next_event[index];
+            self.next_event[previous] = index;
+            self.previous_event[next] = index;
         }
     }
 }
 
-fn toggle_bit(linearized: &mut [u64], operation_index: usize) {
-    linearized[operation_index / 64] ^= 1 << (operation_index % 64);
+fn toggle_bit(placed_bitmap: &mut [u64], operation_index: usize) {
+    placed_bitmap[operation_index / 64] ^= 1 << (operation_index % 64);
 }
 
 /// Returns the state after an action, or `None` if the result of the action does not fit the state before it.
-fn next_state(action: &RegisterAction, previous_state: &RegisterValue) -> Option<RegisterValue> {
+fn value_after(action: &RegisterAction, previous_value: &RegisterValue) -> Option<RegisterValue> {
     match action {
         RegisterAction::Read { found } => {
-            let is_consistent = found.as_ref().is_none_or(|found| found == previous_state);
-            is_consistent.then(|| previous_state.clone())
+            let is_consistent = found.as_ref().is_none_or(|found| found == previous_value);
+            is_consistent.then(|| previous_value.clone())
         }
         RegisterAction::Write { value } => Some(Some(value.clone())),
         RegisterAction::CompareAndSet { expected, value, stored } => {
-            let would_store = expected == previous_state;
+            let would_store = expected == previous_value;
             let is_consistent = stored.is_none_or(|stored| stored == would_store);
-            is_consistent.then(|| if would_store { Some(value.clone()) } else { previous_state.clone() })
+            is_consistent.then(|| if would_store { Some(value.clone()) } else { previous_value.clone() })
         }
     }
 }

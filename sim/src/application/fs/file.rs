@@ -80,10 +80,10 @@ impl OpenOptions {
                 format!("{name}: {self:?} do not fit together"),
             ));
         }
-        let existing = volume.lookup(&name)?;
-        let file = match &existing {
+        let existing_metadata = volume.lookup(&name)?;
+        let file = match &existing_metadata {
             Some(_) if self.create_new => return Err(error(ErrorKind::AlreadyExists, &name)),
-            Some(existing) if existing.is_file() => Some(volume.folder.open(&name)?),
+            Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&name)?),
             Some(_) if self.is_writable() => return Err(error(ErrorKind::IsADirectory, &name)),
             Some(_) => None,
             None if may_create => {
@@ -99,7 +99,7 @@ impl OpenOptions {
         let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
         let file =
             File(Arc::new(Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) }));
-        if self.truncate && existing.is_some() {
+        if self.truncate && existing_metadata.is_some() {
             file.set_len(0)?;
         }
         Ok(file)

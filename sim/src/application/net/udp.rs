@@ -136,8 +136,8 @@ impl UdpSocket {
         loop {
             poll_fn(|cx| self.socket.poll_recv(cx, &mut [IoSliceMut::new(buffer)], &mut meta)).await?;
             let RecvMeta { addr: sender, len, .. } = meta[0];
-            let is_reachable = !self.address.ip().is_loopback() || sender.ip().is_loopback();
-            if is_reachable && lock(&self.peer).is_none_or(|peer| peer == sender) {
+            let can_reach_socket = !self.address.ip().is_loopback() || sender.ip().is_loopback();
+            if can_reach_socket && lock(&self.peer).is_none_or(|peer| peer == sender) {
                 return Ok((len, sender));
             }
         }

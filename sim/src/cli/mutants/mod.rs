@@ -108,12 +108,12 @@ fn test_mutant(
         }
         if arguments.ablate {
             for kind in BTreeSet::from_iter(scenario.faults.iter().map(|window| window.fault.kind())) {
-                let verdict = if runner.search_without_fault(mutant, kind)?.seed.is_some() {
+                let outcome = if runner.search_without_fault(mutant, kind)?.seed.is_some() {
                     "still dies"
                 } else {
                     "escapes"
                 };
-                println!("{} {verdict} without {kind}", mutant.id);
+                println!("{} {outcome} without {kind}", mutant.id);
             }
         }
     }

@@ -134,31 +134,31 @@ impl Plan {
             } else {
                 rng.between(DURATION_MIN_MS, duration_max_ms)
             };
-            let ends = (now_ms + duration_ms).min(burst_end_ms.max(now_ms + DURATION_MIN_MS));
-            self.try_add(Window { id: UNASSIGNED_ID, begins: now_ms, ends, fault });
+            let ends_ms = (now_ms + duration_ms).min(burst_end_ms.max(now_ms + DURATION_MIN_MS));
+            self.try_add(Window { id: UNASSIGNED_ID, begins: now_ms, ends: ends_ms, fault });
             if kind == FaultKind::Removal && rng.chance(2, 3) {
-                self.add_faults_during_removal(rng, node, now_ms, ends);
+                self.add_faults_during_removal(rng, node, now_ms, ends_ms);
             }
         }
     }
 
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
-    fn add_faults_during_removal(&mut self, rng: &mut Stream, node: u64, now_ms: u64, ends: u64) {
+    fn add_faults_during_removal(&mut self, rng: &mut Stream, removed_node: u64, now_ms: u64, ends_ms: u64) {
         let node_count = self.node_count;
-        let begins = now_ms.saturating_sub(rng.between(2000, 4000)).max(FIRST_FAULT_MS).min(now_ms);
+        let begins_ms = now_ms.saturating_sub(rng.between(2000, 4000)).max(FIRST_FAULT_MS).min(now_ms);
         if node_count > self.initial_voter_count && rng.chance(1, 2) {
             return self.try_add(Window {
                 id: UNASSIGNED_ID,
-                begins,
-                ends,
+                begins: begins_ms,
+                ends: ends_ms,
                 fault: Fault::SlowSync { node: node_count, most: 5000 },
             });
         }
-        for other_node in (0..(node_count - 1) / 2).map(|step| (node + step) % node_count + 1) {
+        for other_node in (0..(node_count - 1) / 2).map(|offset| (removed_node + offset) % node_count + 1) {
             self.try_add(Window {
                 id: UNASSIGNED_ID,
-                begins,
-                ends,
+                begins: begins_ms,
+                ends: ends_ms,
                 fault: Fault::Isolation { node: other_node },
             });
         }
@@ -213,8 +213,8 @@ impl Plan {
             FaultKind::OneWay => Fault::OneWay { from: node, to: other_node },
             FaultKind::Bridge => {
                 // The nodes form a circle. The left half begins after the bridge.
-                let left_size = rng.between(1, node_count.max(3) - 1);
-                let left = (0..left_size).map(|step| (node + step) % node_count + 1).collect();
+                let left_half_size = rng.between(1, node_count.max(3) - 1);
+                let left = (0..left_half_size).map(|offset| (node + offset) % node_count + 1).collect();
                 Fault::Bridge { bridge: node, left }
             }
             FaultKind::Ring => Fault::Ring,
@@ -254,8 +254,8 @@ impl Plan {
 }
 
 /// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
-pub(crate) fn minority_size(initial_voters: u64, lost_voter_count: usize) -> usize {
-    to_usize(initial_voters).saturating_sub(lost_voter_count + 1) / 2
+pub(crate) fn minority_size(initial_voter_count: u64, lost_voter_count: usize) -> usize {
+    to_usize(initial_voter_count).saturating_sub(lost_voter_count + 1) / 2
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
@@ -296,10 +296,10 @@ fn stops_process(kind: FaultKind) -> bool {
         || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause | WrongProgram)
 }
 
-/// Draws `size` different nodes.
-fn random_nodes(rng: &mut Stream, node_count: u64, size: u64) -> Vec<u64> {
+/// Draws `count` different nodes.
+fn random_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
     let mut remaining_nodes: Vec<u64> = (1..=node_count).collect();
-    for last_index in (size..node_count).rev() {
+    for last_index in (count..node_count).rev() {
         let index = rng.below(last_index + 1);
         remaining_nodes.remove(to_usize(index));
     }

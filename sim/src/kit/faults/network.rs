@@ -143,12 +143,12 @@ impl NetworkFaults {
     pub fn fate(&mut self, from: Host, to: Host, length: usize, now_ns: u64, effects: &mut Effects) -> Fate {
         // The key of the path's random streams. A fault prefixes it with its ID.
         let path_key = from.0 * SENDER_KEY_FACTOR + to.0;
-        let delay = self.random_base_delay(from, to, path_key);
+        let base_delay_micros = self.random_base_delay(from, to, path_key);
         let mut overtakes = false;
-        let mut duplicate_delay = None;
+        let mut duplicate_delay_micros = None;
         let mut damage = None;
         let mut misdelivered_to = None;
-        let mut extra_delay = 0;
+        let mut extra_delay_micros = 0;
         let mut dropped_by = None;
         let is_between_nodes = from.is_node() && to.is_node();
         for window in &self.active {
@@ -161,22 +161,24 @@ impl NetworkFaults {
                 }
                 Fault::Duplication { permille } if rng.chance(*permille, 1000) => {
                     let can_duplicate = is_between_nodes || self.can_duplicate_for_clients;
-                    duplicate_delay = can_duplicate.then(|| delay + rng.between(100, 50_000));
+                    duplicate_delay_micros =
+                        can_duplicate.then(|| base_delay_micros + rng.between(100, 50_000));
                     can_duplicate
                 }
                 Fault::Reordering { permille, most: delay_max_ms } if rng.chance(*permille, 1000) => {
                     overtakes = true;
-                    extra_delay += rng.between(1, delay_max_ms * MICROS_PER_MILLI + 2);
+                    extra_delay_micros += rng.between(1, delay_max_ms * MICROS_PER_MILLI + 2);
                     true
                 }
                 Fault::Delay { most: delay_max_ms } => {
-                    extra_delay += rng.below(delay_max_ms * MICROS_PER_MILLI + 1);
+                    extra_delay_micros += rng.below(delay_max_ms * MICROS_PER_MILLI + 1);
                     true
                 }
                 Fault::Clog { from: sender, to: receiver }
                     if from == Host(*sender) && to == Host(*receiver) =>
                 {
-                    extra_delay += (window.ends * MICROS_PER_MILLI).saturating_sub(now_ns / MICROSECOND);
+                    extra_delay_micros +=
+                        (window.ends * MICROS_PER_MILLI).saturating_sub(now_ns / MICROSECOND);
                     true
                 }
                 Fault::Corruption { permille } if rng.chance(*permille, 1000) => {
@@ -206,9 +208,9 @@ impl NetworkFaults {
             return Fate::Dropped(kind);
         }
         Fate::Delivered {
-            delay: delay + extra_delay,
+            delay: base_delay_micros + extra_delay_micros,
             overtakes,
-            again: duplicate_delay,
+            again: duplicate_delay_micros,
             damage,
             misdelivered_to,
         }
@@ -261,9 +263,9 @@ fn is_path_cut(
         }
         Fault::Flapping { first, second, period } => {
             let is_affected_path = [(*first, *second), (*second, *first)].contains(&(from, to));
-            let phase = (now_ns / MILLISECOND).saturating_sub(began_ms) / (*period).max(1);
-            let is_broken_phase = phase.is_multiple_of(2);
-            is_affected_path && is_broken_phase
+            let period_number = (now_ns / MILLISECOND).saturating_sub(began_ms) / (*period).max(1);
+            let is_broken_period = period_number.is_multiple_of(2);
+            is_affected_path && is_broken_period
         }
         Fault::MtuBlackHole { bytes, node } => {
             let is_affected_path = from == *node || to == *node;

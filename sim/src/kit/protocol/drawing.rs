@@ -28,7 +28,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    fn to(self, to: Host) -> MessageId {
+    fn addressed_to(self, to: Host) -> MessageId {
         MessageId { number: self.number, from: lane_of(self.from), to: lane_of(to) }
     }
 }
@@ -51,7 +51,7 @@ pub(super) fn input(trace: &Trace, now: u64, node: u64, cause: Cause, input: &im
     trace.draw(|picture| match cause {
         Cause::Message(message) => {
             let text = format!("from {}: {}", lane_of(message.from), brief(input));
-            picture.arrives(now, message.to(Host(node)), text);
+            picture.arrives(now, message.addressed_to(Host(node)), text);
         }
         Cause::Sync => picture.event(now, lane, Kind::Input, format!("the sync is done: {}", brief(input))),
         Cause::Timer => picture.event(now, lane, Kind::Timeout, brief(input)),
@@ -95,7 +95,7 @@ pub(super) fn action<I: Debug, R: Debug, A>(trace: &Trace, now: u64, node: u64, 
 /// Draws a message that a node sends, or a request that a client sends.
 pub(super) fn send(trace: &Trace, now: u64, message: Message, to: u64, input: &impl Debug) {
     trace.draw(|picture| {
-        picture.sends(now, message.to(Host(to)), format!("to node {to}: {}", brief(input)));
+        picture.sends(now, message.addressed_to(Host(to)), format!("to node {to}: {}", brief(input)));
     });
 }
 
@@ -104,7 +104,7 @@ pub(super) fn reply(trace: &Trace, now: u64, message: Message, request_id: Reque
     trace.draw(|picture| {
         picture.sends(
             now,
-            message.to(Host::CLIENTS),
+            message.addressed_to(Host::CLIENTS),
             format!("reply to request {}: {}", request_id.0, brief(reply)),
         );
     });
@@ -120,6 +120,6 @@ pub(super) fn reply_arrival(
 ) {
     trace.draw(|picture| {
         let text = format!("request {} is answered: {}", request_id.0, brief(reply));
-        picture.arrives(now, message.to(Host::CLIENTS), text);
+        picture.arrives(now, message.addressed_to(Host::CLIENTS), text);
     });
 }

@@ -132,7 +132,7 @@ impl<P: Protocol> Run<'_, P> {
         if let Some((at, seed)) = reseed {
             let at = saturating_u64(at.as_nanos());
             self.run_until(at.min(end_ns))?;
-            self.redraw(seed);
+            self.reseed(seed);
         }
         // Events at the very end are included.
         self.run_until(end_ns + 1)?;
@@ -142,7 +142,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Replaces the seed of all later random draws: those of the network, the disks and the clients, and the seeds of
     /// processes that start later. The plan of faults stays, and so does the state of running processes.
-    fn redraw(&mut self, seed: Seed) {
+    fn reseed(&mut self, seed: Seed) {
         self.seed = seed;
         self.network.redraw(seed.child("network", 0));
         self.choices = Choices::new(seed.child("choices", 0));
@@ -179,7 +179,7 @@ impl<P: Protocol> Run<'_, P> {
             }
             Event::Fault { fault_index, begins } => self.toggle_fault(fault_index, begins),
             Event::PowerLoss { node, fault_index } => {
-                if self.world.node(node).pending_power_loss == Some(fault_index) {
+                if self.world.node_mut(node).pending_power_loss == Some(fault_index) {
                     self.stop(node, fault_index);
                 }
                 Ok(())
@@ -188,13 +188,13 @@ impl<P: Protocol> Run<'_, P> {
     }
 
     /// Sends a request of a client, and schedules the next one.
-    fn send_request(&mut self, number: u64) {
+    fn send_request(&mut self, request_number: u64) {
         let now = self.world.now;
-        let mut rng = self.seed.stream("request", number);
+        let mut rng = self.seed.stream("request", request_number);
         let interval = &self.setting.request_interval;
         let next_request_at = now + rng.between(interval.start, interval.end) * MILLISECOND;
         if next_request_at < self.setting.requests_until * MILLISECOND {
-            self.queue.push(next_request_at, Event::Request { number: number + 1 });
+            self.queue.push(next_request_at, Event::Request { number: request_number + 1 });
         }
         let id = RequestId(self.report.requests + 1);
         let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut rng) else { return };
@@ -228,11 +228,12 @@ impl<P: Protocol> Run<'_, P> {
             Err(Undecided { .. }) => self.report.undecided = true,
         }
         let recovered_by_ns = self.setting.recovered_by * MILLISECOND;
-        for (number, request) in (1..).zip(&self.world.requests) {
+        for (request_number, request) in (1..).zip(&self.world.requests) {
             if request.reply.is_none() && request.called.as_nanos() >= recovered_by_ns {
                 let sent_at = request.called;
                 let input = &request.input;
-                let what = format!("request {number}, sent at {sent_at}, was never answered: {input:?}");
+                let what =
+                    format!("request {request_number}, sent at {sent_at}, was never answered: {input:?}");
                 return Err(Violation::new(Violation::LIVENESS, what));
             }
         }

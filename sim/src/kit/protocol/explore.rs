@@ -17,7 +17,7 @@ use rivven_cluster::time::Instant;
 use super::action::NODES_MAX;
 use super::limits::Limits;
 use super::process::{OUTPUTS_MAX, panic_on_endless_outputs};
-use super::world::{Node, Running};
+use super::world::{Node, RunningProcess};
 use super::{
     Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
     registers,
@@ -138,11 +138,11 @@ impl<I: Hash> Packet<I> {
     }
 }
 
-/// A sync in progress. It covers the first `records` records of the disk.
+/// A sync in progress. It covers the first `record_count` records of the disk.
 #[derive(Clone, Hash)]
 struct PendingSync<I> {
     node: u64,
-    records: usize,
+    record_count: usize,
     input: I,
 }
 
@@ -161,7 +161,7 @@ impl<P: Explorable> Clone for State<P> {
     fn clone(&self) -> State<P> {
         // The other fields of a node belong to the plan of faults. There is none here, so they keep their first values.
         let clone_node = |node: &Node<P>| Node {
-            running: node.running.clone(),
+            running_process: node.running_process.clone(),
             process_count: node.process_count,
             disk: node.disk.clone(),
             clock: node.clock,
@@ -183,26 +183,26 @@ impl<P: Explorable> Clone for State<P> {
 }
 
 impl<P: Explorable> State<P> {
-    fn new(protocol: &P, nodes: u64, limits: Limits) -> State<P> {
+    fn new(protocol: &P, node_count: u64, limits: Limits) -> State<P> {
         let limit_if_tolerated = |kind: FaultKind, limit: u8| if protocol.survives(kind) { limit } else { 0 };
-        let remaining = Limits {
+        let remaining_limits = Limits {
             losses: limit_if_tolerated(FaultKind::Loss, limits.losses),
             copies: limit_if_tolerated(FaultKind::Duplication, limits.copies),
             kills: limit_if_tolerated(FaultKind::Restart, limits.kills),
             power_losses: limit_if_tolerated(FaultKind::PowerLoss, limits.power_losses),
             ..limits
         };
-        let world = World::new((0..nodes).map(|_| Node::new()).collect());
+        let world = World::new((0..node_count).map(|_| Node::new()).collect());
         State {
             protocol: protocol.clone(),
             world,
             in_flight: Vec::new(),
             pending_syncs: Vec::new(),
-            remaining_limits: remaining,
+            remaining_limits,
         }
     }
 
-    fn nodes(&self) -> u64 {
+    fn node_count(&self) -> u64 {
         to_u64(self.world.nodes.len())
     }
 
@@ -214,7 +214,8 @@ impl<P: Explorable> State<P> {
         let request_number = to_u64(self.world.requests.len()) + 1;
         let sample_request = |sample_number: u64| {
             let mut rng = Seed::new(request_number).stream("request", sample_number);
-            let (to, input) = self.protocol.request(RequestId(request_number), self.nodes(), &mut rng)?;
+            let (to, input) =
+                self.protocol.request(RequestId(request_number), self.node_count(), &mut rng)?;
             Some(Packet::new(CLIENT, to, input))
         };
         let mut requests: Vec<_> = (0..REQUEST_SAMPLES).filter_map(sample_request).collect();
@@ -241,8 +242,8 @@ impl<P: Explorable> State<P> {
     fn next_timers(&self) -> Option<(u64, Vec<NodeNumber>)> {
         let mut timers = Vec::new();
         for (node_number, node) in (1..).zip(&self.world.nodes) {
-            if let Some(running) = &node.running
-                && let Some(deadline) = running.next_deadline()
+            if let Some(process) = &node.running_process
+                && let Some(deadline) = process.next_deadline()
             {
                 timers.push((node.clock.world(deadline).max(self.world.now), node_number));
             }
@@ -265,7 +266,7 @@ impl<P: Explorable> State<P> {
     /// Carries out an event, and checks the rules.
     fn apply(&mut self, event: Event) -> Verdict {
         match event {
-            Event::Start => (1..=self.nodes()).try_for_each(|node| self.start(node))?,
+            Event::Start => (1..=self.node_count()).try_for_each(|node| self.start(node))?,
             Event::Request(hash) => {
                 let request = self.request(hash);
                 let called_at = self.next_client_time();
@@ -281,9 +282,9 @@ impl<P: Explorable> State<P> {
             Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
             Event::Sync(node) => {
                 let index = self.pending_syncs.iter().position(|sync| sync.node == node);
-                let PendingSync { records, input, .. } =
+                let PendingSync { record_count, input, .. } =
                     self.pending_syncs.remove(index.expect("it has begun"));
-                self.world.node(node).disk.mark_durable(records);
+                self.world.node_mut(node).disk.mark_durable(record_count);
                 self.handle(node, input)?;
             }
             Event::Timer(node) => self.fire_timer(node)?,
@@ -293,7 +294,7 @@ impl<P: Explorable> State<P> {
             }
             Event::PowerLoss { node, lost_count } => {
                 self.remaining_limits.power_losses -= 1;
-                self.world.node(node).disk.lose_last(lost_count);
+                self.world.node_mut(node).disk.lose_last(lost_count);
                 self.start(node)?;
             }
         }
@@ -333,15 +334,15 @@ impl<P: Explorable> State<P> {
     /// Starts a process. The syncs and timers of the previous one are gone.
     fn start(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
-        let nodes = self.nodes();
+        let node_count = self.node_count();
         self.pending_syncs.retain(|sync| sync.node != node_number);
-        self.world.node(node_number).start(&self.protocol, node_number, nodes, now, Seed::new(0));
+        self.world.node_mut(node_number).start(&self.protocol, node_number, node_count, now, Seed::new(0));
         self.drain(node_number)
     }
 
     fn handle(&mut self, node_number: u64, input: Input<P>) -> Verdict {
-        let (running, now) = self.running(node_number);
-        running.machine.handle(now, input);
+        let (process, now) = self.running_process(node_number);
+        process.machine.handle(now, input);
         self.drain(node_number)
     }
 
@@ -350,20 +351,20 @@ impl<P: Explorable> State<P> {
         if let Some((fires_at, _)) = self.next_timers() {
             self.world.now = fires_at;
         }
-        let (running, now) = self.running(node_number);
-        match running.take_due_timer(now) {
-            Some(input) => running.machine.handle(now, input),
-            None => running.machine.handle_timeout(now),
+        let (process, now) = self.running_process(node_number);
+        match process.take_due_timer(now) {
+            Some(input) => process.machine.handle(now, input),
+            None => process.machine.handle_timeout(now),
         }
         self.drain(node_number)
     }
 
     /// Returns the process of a node, and the time on its clock.
-    fn running(&mut self, node_number: u64) -> (&mut Running<P>, Instant) {
+    fn running_process(&mut self, node_number: u64) -> (&mut RunningProcess<P>, Instant) {
         let now = self.world.now;
-        let node = self.world.node(node_number);
+        let node = self.world.node_mut(node_number);
         let local_now = node.clock.local(now);
-        (node.running.as_mut().expect("the next process starts at once"), local_now)
+        (node.running_process.as_mut().expect("the next process starts at once"), local_now)
     }
 
     /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
@@ -372,8 +373,8 @@ impl<P: Explorable> State<P> {
     fn drain(&mut self, node_number: u64) -> Verdict {
         let mut self_messages = VecDeque::new();
         for _ in 0..OUTPUTS_MAX {
-            let (running, _) = self.running(node_number);
-            if let Some(output) = running.machine.poll() {
+            let (process, _) = self.running_process(node_number);
+            if let Some(output) = process.machine.poll() {
                 for action in self.protocol.actions(node_number, output) {
                     self.perform(node_number, action, &mut self_messages);
                 }
@@ -381,8 +382,8 @@ impl<P: Explorable> State<P> {
             }
             self.protocol.check(&self.world)?;
             let Some(input) = self_messages.pop_front() else { return Ok(()) };
-            let (running, now) = self.running(node_number);
-            running.machine.handle(now, input);
+            let (process, now) = self.running_process(node_number);
+            process.machine.handle(now, input);
         }
         panic_on_endless_outputs(node_number)
     }
@@ -398,15 +399,15 @@ impl<P: Explorable> State<P> {
                 let may_reorder = self.protocol.survives(FaultKind::Reordering);
                 self.in_flight.sort_by_key(|packet| packet.order_key(may_reorder));
             }
-            Action::Write(record) => self.world.node(node_number).disk.write(record),
+            Action::Write(record) => self.world.node_mut(node_number).disk.write(record),
             Action::Sync(input) => {
-                let records = self.world.records(node_number).len();
-                self.pending_syncs.push(PendingSync { node: node_number, records, input });
+                let record_count = self.world.records(node_number).len();
+                self.pending_syncs.push(PendingSync { node: node_number, record_count, input });
                 self.pending_syncs.sort_by_key(|sync| sync.node);
             }
             Action::Wait { after, input } => {
-                let (running, now) = self.running(node_number);
-                running.set_timer(now + after, input);
+                let (process, now) = self.running_process(node_number);
+                process.set_timer(now + after, input);
             }
             Action::Reply { to, reply } => {
                 let now = self.next_client_time();
@@ -487,10 +488,10 @@ impl<P: Explorable> SmallWorld for State<P> {
                 events.push(Event::Sync(node_number));
             }
         }
-        if let Some((_, nodes)) = self.next_timers()
+        if let Some((_, node_numbers)) = self.next_timers()
             && remaining.timers > 0
         {
-            events.extend(nodes.into_iter().map(Event::Timer));
+            events.extend(node_numbers.into_iter().map(Event::Timer));
         }
         for hash in self.deliverable_messages() {
             if remaining.losses > 0 {
@@ -519,9 +520,9 @@ impl<P: Explorable> SmallWorld for State<P> {
         (&self.protocol, self.remaining_limits, self.world.now, &self.pending_syncs).hash(&mut hasher);
         for node in &self.world.nodes {
             (node.process_count, &node.disk).hash(&mut hasher);
-            let Some(running) = &node.running else { continue };
-            (node.clock.local(self.world.now), &running.machine, running.timers.len()).hash(&mut hasher);
-            for ((due, _), input) in &running.timers {
+            let Some(process) = &node.running_process else { continue };
+            (node.clock.local(self.world.now), &process.machine, process.timers.len()).hash(&mut hasher);
+            for ((due, _), input) in &process.timers {
                 (due, input).hash(&mut hasher);
             }
         }

@@ -10,7 +10,7 @@ use crate::kit::trace::Record;
 /// Maximum time that a loss of power waits for a write, in nanoseconds.
 ///
 /// It waits because it does the most harm while a record is not durable.
-const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
+const WRITE_WAIT_MAX_NS: u64 = 200 * MILLISECOND;
 
 impl<P: Protocol> Run<'_, P> {
     /// Begins or ends a fault of the plan.
@@ -33,18 +33,18 @@ impl<P: Protocol> Run<'_, P> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
     fn begin_node_fault(&mut self, node_number: u64, fault_index: usize, window: &Window) {
         let now = self.world.now;
-        let node = self.world.node(node_number);
+        let node = self.world.node_mut(node_number);
         match &window.fault {
             Fault::Restart { .. } => return self.stop(node_number, fault_index),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
                 node.pending_power_loss = Some(fault_index);
                 let half_duration = (window.ends - window.begins) * MILLISECOND / 2;
                 let event = Event::PowerLoss { node: node_number, fault_index };
-                return self.queue.push(now + half_duration.min(WRITE_WAIT_MAX), event);
+                return self.queue.push(now + half_duration.min(WRITE_WAIT_MAX_NS), event);
             }
             Fault::Pause { .. } => {
-                if let Some(running) = &mut node.running {
-                    running.events_while_paused.get_or_insert_default();
+                if let Some(process) = &mut node.running_process {
+                    process.events_while_paused.get_or_insert_default();
                 }
             }
             Fault::ClockJump { ahead, .. } => node.clock.jump(now, ahead * MILLISECOND),
@@ -56,7 +56,7 @@ impl<P: Protocol> Run<'_, P> {
             }
             _ => return,
         }
-        if node.running.is_some() {
+        if node.running_process.is_some() {
             self.report.effects.count(window.id, window.fault.kind());
         }
         self.schedule_wakeup(node_number);
@@ -65,7 +65,7 @@ impl<P: Protocol> Run<'_, P> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are over when they have begun")]
     fn end_node_fault(&mut self, node_number: u64, fault_index: usize, window: &Window) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(node_number);
+        let node = self.world.node_mut(node_number);
         match &window.fault {
             Fault::Restart { .. }
             | Fault::PowerLoss { .. }
@@ -78,8 +78,8 @@ impl<P: Protocol> Run<'_, P> {
                 return self.start(node_number);
             }
             Fault::Pause { .. } => {
-                let Some(running) = &mut node.running else { return Ok(()) };
-                for event in running.events_while_paused.take().unwrap_or_default() {
+                let Some(process) = &mut node.running_process else { return Ok(()) };
+                for event in process.events_while_paused.take().unwrap_or_default() {
                     self.dispatch(node_number, event)?;
                 }
             }
@@ -95,11 +95,11 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
     pub(super) fn maybe_schedule_power_loss(&mut self, node_number: u64) {
-        let Some(fault_index) = self.world.node(node_number).pending_power_loss else { return };
+        let Some(fault_index) = self.world.node_mut(node_number).pending_power_loss else { return };
         let rng = self.choices.stream(Draw::PowerLoss, self.scenario.faults[fault_index].id);
         if rng.chance(1, 2) {
-            let delay = rng.below(self.setting.sync_micros.end) * MICROSECOND;
-            self.queue.push(self.world.now + delay, Event::PowerLoss { node: node_number, fault_index });
+            let delay_ns = rng.below(self.setting.sync_micros.end) * MICROSECOND;
+            self.queue.push(self.world.now + delay_ns, Event::PowerLoss { node: node_number, fault_index });
         }
     }
 
@@ -109,11 +109,11 @@ impl<P: Protocol> Run<'_, P> {
         let kind = window.fault.kind();
         let cut = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
         self.trace.record_text(self.world.now, format_args!("node {node_number} stops"));
-        let node = self.world.node(node_number);
+        let node = self.world.node_mut(node_number);
         node.pending_power_loss = None;
         node.crash_faults.insert(fault_index);
         node.disk.cut(cut, self.choices.stream(Draw::PowerLoss, window.id));
-        if node.running.take().is_some() {
+        if node.running_process.take().is_some() {
             self.trace.draw(|picture| picture.stops(self.world.now, node_number));
             self.report.effects.count(window.id, kind);
         }

@@ -17,8 +17,8 @@ impl<P: Protocol> Run<'_, P> {
     /// Starts the process of a node, unless it is running or a fault keeps the node down.
     pub(super) fn start(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(node_number);
-        if node.running.is_some() || !node.crash_faults.is_empty() {
+        let node = self.world.node_mut(node_number);
+        if node.running_process.is_some() || !node.crash_faults.is_empty() {
             return Ok(());
         }
         let record_count = node.disk.records().len();
@@ -31,28 +31,28 @@ impl<P: Protocol> Run<'_, P> {
     /// Passes an event to the process of a node. Queues it while the process is paused, and drops it if the node is
     /// down.
     pub(super) fn dispatch(&mut self, node_number: u64, event: NodeEvent<P>) -> Verdict {
-        let node = self.world.node(node_number);
-        let Some(running) = &mut node.running else { return Ok(()) };
-        if let Some(queued_events) = &mut running.events_while_paused {
+        let node = self.world.node_mut(node_number);
+        let Some(process) = &mut node.running_process else { return Ok(()) };
+        if let Some(queued_events) = &mut process.events_while_paused {
             queued_events.push(event);
             return Ok(());
         }
         match event {
             NodeEvent::Input { message, input } => self.handle(node_number, Cause::Message(message), input),
-            NodeEvent::Synced { process: process_number, records, input } => {
+            NodeEvent::Synced { process_number, record_count, input } => {
                 let is_of_earlier_process = process_number != node.process_count;
                 if is_of_earlier_process {
                     return Ok(());
                 }
-                node.disk.mark_durable(records);
+                node.disk.mark_durable(record_count);
                 self.handle(node_number, Cause::Sync, input)
             }
-            NodeEvent::Timer { process: process_number, at } => {
-                let is_stale = process_number != node.process_count || running.wakes_at != Some(at);
+            NodeEvent::Timer { process_number, at } => {
+                let is_stale = process_number != node.process_count || process.timer_event_at != Some(at);
                 if is_stale {
                     return Ok(());
                 }
-                running.wakes_at = None;
+                process.timer_event_at = None;
                 self.fire_timer(node_number)
             }
         }
@@ -60,27 +60,27 @@ impl<P: Protocol> Run<'_, P> {
 
     fn handle(&mut self, node_number: u64, cause: Cause, input: Input<P>) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(node_number);
-        let Some(running) = &mut node.running else { return Ok(()) };
+        let node = self.world.node_mut(node_number);
+        let Some(process) = &mut node.running_process else { return Ok(()) };
         self.trace.record_text(now, format_args!("node {node_number} <- {input:?}"));
         drawing::input(&self.trace, now, node_number, cause, &input);
-        running.machine.handle(node.clock.local(now), input);
+        process.machine.handle(node.clock.local(now), input);
         self.drain(node_number)
     }
 
     /// Handles the first timer that is due. If more are due, it schedules another event for the same time.
     fn fire_timer(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
-        let node = self.world.node(node_number);
+        let node = self.world.node_mut(node_number);
         let local_now = node.clock.local(now);
-        let Some(running) = &mut node.running else { return Ok(()) };
-        if let Some(input) = running.take_due_timer(local_now) {
+        let Some(process) = &mut node.running_process else { return Ok(()) };
+        if let Some(input) = process.take_due_timer(local_now) {
             return self.handle(node_number, Cause::Timer, input);
         }
-        if running.machine.deadline().is_some_and(|deadline| deadline <= local_now) {
+        if process.machine.deadline().is_some_and(|deadline| deadline <= local_now) {
             self.trace.record_text(now, format_args!("node {node_number} has a timeout"));
             drawing::deadline(&self.trace, now, node_number);
-            running.machine.handle_timeout(local_now);
+            process.machine.handle_timeout(local_now);
         }
         self.drain(node_number)
     }
@@ -89,10 +89,10 @@ impl<P: Protocol> Run<'_, P> {
     fn drain(&mut self, node_number: u64) -> Verdict {
         let now = self.world.now;
         for _ in 0..OUTPUTS_MAX {
-            let Some(running) = &mut self.world.node(node_number).running else { return Ok(()) };
-            let Some(output) = running.machine.poll() else {
+            let Some(process) = &mut self.world.node_mut(node_number).running_process else { return Ok(()) };
+            let Some(output) = process.machine.poll() else {
                 let protocol = &self.protocol;
-                let machine = &running.machine;
+                let machine = &process.machine;
                 self.trace.draw(|picture| picture.runs(now, node_number, protocol.describe(machine)));
                 self.schedule_wakeup(node_number);
                 return self.protocol.check(&self.world);
@@ -116,16 +116,16 @@ impl<P: Protocol> Run<'_, P> {
     /// clock.
     pub(super) fn schedule_wakeup(&mut self, node_number: u64) {
         let now = self.world.now;
-        let node = self.world.node(node_number);
-        let Some(running) = &mut node.running else { return };
-        let wakes_at = running.next_deadline().map(|due| node.clock.world(due).max(now));
-        if running.wakes_at != wakes_at
-            && let Some(wakes_at) = wakes_at
+        let node = self.world.node_mut(node_number);
+        let Some(process) = &mut node.running_process else { return };
+        let timer_event_at = process.next_deadline().map(|due| node.clock.world(due).max(now));
+        if process.timer_event_at != timer_event_at
+            && let Some(timer_event_at) = timer_event_at
         {
-            let event = NodeEvent::Timer { process: node.process_count, at: wakes_at };
-            self.queue.push(wakes_at, Event::Node { node: node_number, event });
+            let event = NodeEvent::Timer { process_number: node.process_count, at: timer_event_at };
+            self.queue.push(timer_event_at, Event::Node { node: node_number, event });
         }
-        running.wakes_at = wakes_at;
+        process.timer_event_at = timer_event_at;
     }
 
     fn perform(&mut self, node_number: u64, action: ActionOf<P>) {
@@ -134,15 +134,15 @@ impl<P: Protocol> Run<'_, P> {
         match action {
             Action::Send { to, input } => self.send(Host(node_number), to, input),
             Action::Write(record) => {
-                self.world.node(node_number).disk.write(record);
+                self.world.node_mut(node_number).disk.write(record);
                 self.maybe_schedule_power_loss(node_number);
             }
             Action::Sync(input) => self.sync(node_number, input),
             Action::Wait { after, input } => {
-                let node = self.world.node(node_number);
+                let node = self.world.node_mut(node_number);
                 let due = node.clock.local(now) + after;
-                if let Some(running) = &mut node.running {
-                    running.set_timer(due, input);
+                if let Some(process) = &mut node.running_process {
+                    process.set_timer(due, input);
                 }
             }
             Action::Reply { to, reply } => {
@@ -175,10 +175,12 @@ impl<P: Protocol> Run<'_, P> {
 
     fn sync(&mut self, node_number: u64, input: Input<P>) {
         let now = self.world.now;
-        let range = &self.setting.sync_micros;
-        let mut duration_micros =
-            self.choices.stream(Draw::Disk, node_number).between(range.start, range.end);
-        let node = self.world.node(node_number);
+        let latency_range_micros = &self.setting.sync_micros;
+        let mut duration_micros = self
+            .choices
+            .stream(Draw::Disk, node_number)
+            .between(latency_range_micros.start, latency_range_micros.end);
+        let node = self.world.node_mut(node_number);
         if let Some(fault_index) = node.slow_sync_fault
             && let Window { id, fault: Fault::SlowSync { most: delay_max_ms, .. }, .. } =
                 &self.scenario.faults[fault_index]
@@ -188,8 +190,11 @@ impl<P: Protocol> Run<'_, P> {
         }
         // Syncs end in the order in which they began.
         node.last_sync_ends_at = (now + duration_micros * MICROSECOND).max(node.last_sync_ends_at + 1);
-        let event =
-            NodeEvent::Synced { process: node.process_count, records: node.disk.records().len(), input };
+        let event = NodeEvent::Synced {
+            process_number: node.process_count,
+            record_count: node.disk.records().len(),
+            input,
+        };
         self.queue.push(node.last_sync_ends_at, Event::Node { node: node_number, event });
     }
 }

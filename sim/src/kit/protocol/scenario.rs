@@ -70,10 +70,10 @@ impl Scenario {
     pub fn draw<P: Protocol>(protocol: &P, seed: u64) -> Scenario {
         let setting = protocol.setting();
         setting.assert_valid();
-        let root = Seed::new(seed).child("protocol scenario", 0);
-        let nodes = root.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
+        let root_seed = Seed::new(seed).child("protocol scenario", 0);
+        let nodes = root_seed.stream("nodes", 0).between(*setting.nodes.start(), *setting.nodes.end() + 1);
         let kinds: Vec<FaultKind> = KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
-        let faults = faults::bursts(root.stream("faults", 0), &kinds, nodes, setting.faults_until);
+        let faults = faults::bursts(root_seed.stream("faults", 0), &kinds, nodes, setting.faults_until);
         Scenario { format: FORMAT, seed, nodes, faults }
     }
 

@@ -138,7 +138,7 @@ impl<P: Protocol> World<P> {
     /// Returns all running processes, including paused ones.
     pub fn processes(&self) -> impl Iterator<Item = Process<'_, P::Machine>> {
         (1..).zip(&self.nodes).filter_map(|(node_number, node)| {
-            let machine = &node.running.as_ref()?.machine;
+            let machine = &node.running_process.as_ref()?.machine;
             Some(Process { node: node_number, machine, now: node.clock.local(self.now) })
         })
     }
@@ -181,7 +181,7 @@ impl<P: Protocol> World<P> {
         );
     }
 
-    pub(super) fn node(&mut self, node: u64) -> &mut Node<P> {
+    pub(super) fn node_mut(&mut self, node: u64) -> &mut Node<P> {
         &mut self.nodes[index_of(node)]
     }
 }
@@ -192,7 +192,7 @@ fn index_of(node: u64) -> usize {
 
 /// The hardware of a node. It outlives the processes that run on it.
 pub(super) struct Node<P: Protocol> {
-    pub(super) running: Option<Running<P>>,
+    pub(super) running_process: Option<RunningProcess<P>>,
     /// Number of processes that were started so far.
     pub(super) process_count: u64,
     pub(super) disk: Disk<P::Record>,
@@ -211,7 +211,7 @@ pub(super) struct Node<P: Protocol> {
 impl<P: Protocol> Node<P> {
     pub(super) fn new() -> Node<P> {
         Node {
-            running: None,
+            running_process: None,
             process_count: 0,
             disk: Disk::default(),
             last_sync_ends_at: 0,
@@ -228,31 +228,31 @@ impl<P: Protocol> Node<P> {
         self.clock.restart(now);
         let seed = seed.child("node", node).child("process", self.process_count);
         let machine = protocol.start(&Start { node, nodes: node_count, records: self.disk.records(), seed });
-        self.running = Some(Running::new(machine));
+        self.running_process = Some(RunningProcess::new(machine));
     }
 }
 
 /// A process, and all state that is lost when it ends.
 #[derive(Clone)]
-pub(super) struct Running<P: Protocol> {
+pub(super) struct RunningProcess<P: Protocol> {
     pub(super) machine: P::Machine,
     /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
     pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
     /// Sequence number of the timer that was set last.
     pub(super) last_timer_sequence: u64,
     /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
-    pub(super) wakes_at: Option<u64>,
+    pub(super) timer_event_at: Option<u64>,
     /// Events that wait until the process resumes. `None` if it is not paused.
     pub(super) events_while_paused: Option<Vec<NodeEvent<P>>>,
 }
 
-impl<P: Protocol> Running<P> {
-    pub(super) fn new(machine: P::Machine) -> Running<P> {
-        Running {
+impl<P: Protocol> RunningProcess<P> {
+    pub(super) fn new(machine: P::Machine) -> RunningProcess<P> {
+        RunningProcess {
             machine,
             timers: SortedMap::new(),
             last_timer_sequence: 0,
-            wakes_at: None,
+            timer_event_at: None,
             events_while_paused: None,
         }
     }
@@ -280,8 +280,8 @@ impl<P: Protocol> Running<P> {
 pub(super) enum NodeEvent<P: Protocol> {
     /// A message or a request arrives.
     Input { message: Message, input: Input<P> },
-    /// A sync of a process ends. It makes the first `records` records of the disk durable.
-    Synced { process: u64, records: usize, input: Input<P> },
+    /// A sync of a process ends. It makes the first `record_count` records of the disk durable.
+    Synced { process_number: u64, record_count: usize, input: Input<P> },
     /// The next timer of a process is due, unless the process has set an earlier or later one since.
-    Timer { process: u64, at: u64 },
+    Timer { process_number: u64, at: u64 },
 }

@@ -67,7 +67,7 @@ impl LinkSocket {
     /// Puts a packet that turmoil has delivered into the mailbox.
     ///
     /// Ignores a packet that is too short. Any socket of the simulation can have sent it, not only a [`LinkSocket`].
-    fn accept(&self, from: SocketAddr, packet: &[u8]) {
+    fn enqueue_packet(&self, from: SocketAddr, packet: &[u8]) {
         let Some((sent_at_ns, packet)) = packet.split_first_chunk::<8>() else { return };
         let Some((delay_micros, datagram)) = packet.split_first_chunk::<8>() else { return };
         let sent_at_ns = u64::from_le_bytes(*sent_at_ns);
@@ -114,7 +114,7 @@ impl AsyncUdpSocket for LinkSocket {
         let mut arrivals = lock(&self.arrivals);
         while arrivals.readable.as_mut().poll(cx).is_ready() {
             while let Ok((length, from)) = self.turmoil_socket.try_recv_from(&mut arrivals.buffer) {
-                self.accept(from, &arrivals.buffer[..length]);
+                self.enqueue_packet(from, &arrivals.buffer[..length]);
             }
             arrivals.readable = wait_readable(&self.turmoil_socket);
         }

@@ -105,7 +105,7 @@ pub struct Network {
     /// Number of endpoints and client configurations so far. Each has its own random numbers.
     config_count: Arc<Mutex<u64>>,
     /// Seeds the random numbers of TLS when the first endpoint is opened.
-    tls_seeded: Arc<Once>,
+    seed_tls_once: Arc<Once>,
 }
 
 impl Network {
@@ -128,8 +128,8 @@ impl Network {
         let trace = Arc::new(Mutex::new(Trace::new(None, None)));
         let datagrams = Datagrams::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
         let plan = Arc::new(Plan::new(network_faults, Arc::clone(&trace)));
-        let tls_seeded = Arc::new(Once::new());
-        Network { seed, hosts, datagrams, plan, effects, trace, config_count: Arc::default(), tls_seeded }
+        let seed_tls_once = Arc::new(Once::new());
+        Network { seed, hosts, datagrams, plan, effects, trace, config_count: Arc::default(), seed_tls_once }
     }
 
     /// Adds a fault that is active `during` this range, in milliseconds since the start of the simulation.
@@ -153,11 +153,11 @@ impl Network {
     /// Adds bursts of random faults, derived from the seed. All of them end by `until_ms` milliseconds after the start.
     #[must_use]
     pub fn with_random_faults(self, until_ms: u64) -> Network {
-        let plan =
+        let burst_plan =
             faults::bursts::Plan::new(WorldKind::Turmoil, self.host_count(), self.host_count(), until_ms);
         // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
         let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
-        let mut faults = plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
+        let mut faults = burst_plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
         faults.retain(|window| affects_datagrams(window.fault.kind()));
         for window in faults {
             self.plan.add(window.begins, window.ends, window.fault);
@@ -205,13 +205,14 @@ impl Network {
             io::Error::new(io::ErrorKind::NotFound, reason)
         })?;
         let socket = self.socket(host, port)?;
-        let (server, client) = tls::configure(self.seed, &self.hosts)?;
-        let server = self.server_config(server)?;
-        let client = self.client_config(client)?;
-        let config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
+        let (server_config, client_config) = tls::configure(self.seed, &self.hosts)?;
+        let server_config = self.server_config(server_config)?;
+        let client_config = self.client_config(client_config)?;
+        let endpoint_config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
         let runtime = Arc::new(TokioRuntime);
-        let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
-        endpoint.set_default_client_config(client);
+        let mut endpoint =
+            Endpoint::new_with_abstract_socket(endpoint_config, Some(server_config), socket, runtime)?;
+        endpoint.set_default_client_config(client_config);
         Ok(endpoint)
     }
 
@@ -250,7 +251,7 @@ impl Network {
         for (host_number, name) in (1..).zip(&*self.hosts) {
             self.datagrams.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
-        self.tls_seeded.call_once(|| entropy::begin(self.seed));
+        self.seed_tls_once.call_once(|| entropy::begin(self.seed));
         Ok(Arc::new(LinkSocket::bind(
             turmoil::lookup(host),
             port,

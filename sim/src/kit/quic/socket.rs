@@ -128,24 +128,24 @@ impl Datagrams {
             lock(&self.network_faults).fate(source, destination, length, now, &mut lock(&self.effects));
         let record = Record::Datagram { from: source, to: destination, length, bytes: bytes_hash, fate };
         lock(&self.trace).record(now, &record);
-        let Fate::Delivered { delay: delay_micros, again: duplicate_delay, damage, .. } = fate else {
+        let Fate::Delivered { delay: delay_micros, again: duplicate_delay_micros, damage, .. } = fate else {
             return;
         };
         let mut datagram = datagram.to_vec();
         if let Some(damage) = damage {
             damage.apply(&mut datagram);
         }
-        if let Some(duplicate_delay) = duplicate_delay {
-            on_delivery(duplicate_delay, &datagram);
+        if let Some(duplicate_delay_micros) = duplicate_delay_micros {
+            on_delivery(duplicate_delay_micros, &datagram);
         }
         on_delivery(delay_micros, &datagram);
     }
 
-    /// Puts a datagram into the mailbox of its destination, which can read it from the time `due` on, in nanoseconds.
-    pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
+    /// Puts a datagram into the mailbox of its destination, which can read it from the time `due_at_ns` on, in nanoseconds.
+    pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, due_at_ns: u64, datagram: &[u8]) {
         let mut sockets = lock(&self.sockets);
         sockets.last_sequence += 1;
-        let order = ArrivalOrder { due_at: due, sequence: sockets.last_sequence };
+        let order = ArrivalOrder { due_at: due_at_ns, sequence: sockets.last_sequence };
         let mailbox = sockets.mailboxes.entry(to).or_default();
         mailbox.in_flight.insert(order, Datagram { sender: from, bytes: datagram.to_vec() });
         if let Some(waker) = mailbox.waker.take() {

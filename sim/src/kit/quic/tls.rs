@@ -24,8 +24,12 @@ const CONNECTION_ID_BYTES: usize = 8;
 
 /// Creates an Ed25519 key pair, and returns it with its private key.
 pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'static>)> {
-    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &derive_secret(seed, "certificate", 0)].concat());
-    Ok((KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(io::Error::other)?, key))
+    let private_key =
+        PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &derive_secret(seed, "certificate", 0)].concat());
+    Ok((
+        KeyPair::from_pkcs8_der_and_sign_algo(&private_key, &PKCS_ED25519).map_err(io::Error::other)?,
+        private_key,
+    ))
 }
 
 /// Creates one certificate for all hosts, a server configuration with it, and a client configuration that trusts it.
@@ -33,8 +37,8 @@ pub(super) fn configure(
     seed: Seed,
     hosts: &[String],
 ) -> io::Result<(rustls::ServerConfig, rustls::ClientConfig)> {
-    let (pair, key) = key_pair(seed)?;
-    let certificate = CertificateParams::new(hosts).and_then(|params| params.self_signed(&pair));
+    let (signing_key, private_key) = key_pair(seed)?;
+    let certificate = CertificateParams::new(hosts).and_then(|params| params.self_signed(&signing_key));
     let certificate = certificate.map_err(io::Error::other)?.der().clone();
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).map_err(io::Error::other)?;
@@ -42,7 +46,7 @@ pub(super) fn configure(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?
         .with_no_client_auth()
-        .with_single_cert(vec![certificate], key.into())
+        .with_single_cert(vec![certificate], private_key.into())
         .map_err(io::Error::other)?;
     let client = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -60,8 +64,8 @@ pub(super) fn endpoint_config(seed: Seed, host_number: u64, endpoint_number: u64
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_secret(seed, "quic resets", host_number));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     config.rng_seed(Some(derive_secret(seed, "quic endpoint", endpoint_number)));
-    let ids = seed.stream("quic connection ids", endpoint_number);
-    config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
+    let id_rng = seed.stream("quic connection ids", endpoint_number);
+    config.cid_generator(move || Box::new(SeededConnectionIds(id_rng.clone())));
     config
 }
 
@@ -82,8 +86,8 @@ pub(super) fn client_config(
     tls.time_provider = Arc::new(SimWall);
     let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-    let ids = Mutex::new(SeededConnectionIds(seed.stream("quic initial ids", config_number)));
-    config.initial_dst_cid_provider(Arc::new(move || lock(&ids).generate_cid()));
+    let id_generator = Mutex::new(SeededConnectionIds(seed.stream("quic initial ids", config_number)));
+    config.initial_dst_cid_provider(Arc::new(move || lock(&id_generator).generate_cid()));
     Ok(config)
 }
 

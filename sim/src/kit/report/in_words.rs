@@ -5,7 +5,7 @@
 
 use super::node_view::{NodeView, Role};
 use super::picture::{Lane, MessageKey, Picture};
-use super::words::{Kind, TEXT_MAX, truncate};
+use super::words::{EVENT_TEXT_BYTES_MAX, Kind, truncate};
 use crate::kit::runtime::MICROSECOND;
 
 /// Identifies a message of a run.
@@ -22,26 +22,28 @@ pub struct MessageId {
 impl Picture {
     /// Adds an event.
     pub fn event(&mut self, at: u64, lane: Lane, kind: Kind, text: String) {
-        self.push(at / MICROSECOND, lane, kind, truncate(text, TEXT_MAX));
+        self.push(at / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX));
     }
 
     /// Adds the sending of a message.
     ///
     /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
     pub fn sends(&mut self, at: u64, message: MessageId, text: String) {
-        let event = self.push(at / MICROSECOND, message.from, Kind::Sent, truncate(text, TEXT_MAX));
+        let event =
+            self.push(at / MICROSECOND, message.from, Kind::Sent, truncate(text, EVENT_TEXT_BYTES_MAX));
         self.begin_arrow(event, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
     pub fn arrives(&mut self, at: u64, message: MessageId, text: String) {
-        let event = self.push(at / MICROSECOND, message.to, Kind::Arrived, truncate(text, TEXT_MAX));
+        let event =
+            self.push(at / MICROSECOND, message.to, Kind::Arrived, truncate(text, EVENT_TEXT_BYTES_MAX));
         self.end_arrow(event, MessageKey::new(message.from, message.to, message.number));
     }
 
     /// Adds the state of a running node, if it has changed.
     pub fn runs(&mut self, at: u64, node: u64, state: String) {
-        self.settled(at, node, NodeView::in_words(Role::Running, truncate(state, TEXT_MAX)));
+        self.settled(at, node, NodeView::in_words(Role::Running, truncate(state, EVENT_TEXT_BYTES_MAX)));
     }
 
     /// Adds the end of a node's process.

@@ -85,7 +85,7 @@ pub(super) struct Arrow {
 
 /// A fault with its start and end, in microseconds.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Band {
+pub(super) struct FaultBand {
     pub(super) id: u64,
     pub(super) kind: String,
     pub(super) begins: u64,
@@ -114,9 +114,9 @@ impl MessageKey {
 /// The picture of a run so far.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// The latest events. `first` is the number of the first of them.
+    /// The latest events. `first_event_number` is the number of the first of them.
     pub(super) events: VecDeque<Event>,
-    pub(super) first: usize,
+    pub(super) first_event_number: usize,
     events_max: usize,
     pub(super) arrows: Vec<Arrow>,
     /// Arrows that have not arrived, by message.
@@ -125,7 +125,7 @@ pub struct Picture {
     last_arrived_arrows: SortedMap<MessageKey, usize>,
     /// Client request that arrives with the next input.
     expected_request: Option<MessageKey>,
-    pub(super) bands: Vec<Band>,
+    pub(super) fault_bands: Vec<FaultBand>,
     /// The states of each node, with the times in microseconds at which they began.
     pub(super) node_views: SortedMap<Lane, Vec<(u64, NodeView)>>,
 }
@@ -136,13 +136,13 @@ impl Picture {
     pub fn new(events_max: usize) -> Picture {
         Picture {
             events: VecDeque::new(),
-            first: 0,
+            first_event_number: 0,
             events_max: events_max.max(1),
             arrows: Vec::new(),
             open_arrows: SortedMap::new(),
             last_arrived_arrows: SortedMap::new(),
             expected_request: None,
-            bands: Vec::new(),
+            fault_bands: Vec::new(),
             node_views: SortedMap::new(),
         }
     }
@@ -150,7 +150,7 @@ impl Picture {
     /// Returns the number of all events, including those that are not kept.
     #[must_use]
     pub fn events(&self) -> usize {
-        self.first + self.events.len()
+        self.first_event_number + self.events.len()
     }
 
     /// Returns the time of the last event, in microseconds.
@@ -189,7 +189,7 @@ impl Picture {
                 self.push(at, Lane::Node(*node), Kind::Timeout, "a deadline has come".to_owned());
             }
             Record::Output { node, output } => self.add_output(at, *node, output),
-            Record::Fault { id, fault, begins } => self.fault(at, *id, fault, *begins),
+            Record::Fault { id, fault, begins } => self.add_fault(at, *id, fault, *begins),
             Record::Outcome { client, operation, outcome } => {
                 let text = format!("command {operation}: {outcome}");
                 self.push(at, Lane::Client(*client), Kind::Outcome, text);
@@ -200,7 +200,7 @@ impl Picture {
     /// Adds the state of a node that has returned all its outputs, if that state has changed.
     pub fn settled(&mut self, at: u64, node: u64, node_view: NodeView) {
         let node_views = self.node_views.entry(Lane::Node(node)).or_default();
-        if node_views.last().is_none_or(|(_, last)| *last != node_view) {
+        if node_views.last().is_none_or(|(_, last_view)| *last_view != node_view) {
             node_views.push((at / MICROSECOND, node_view));
         }
     }
@@ -217,8 +217,8 @@ impl Picture {
     }
 
     /// Adds a request that a client sends to a node. `request_id` identifies it among the requests of the client.
-    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, what: &impl Debug) {
-        let text = format!("to node {node}: {}", words::brief(what));
+    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, request_id: u64, request: &impl Debug) {
+        let text = format!("to node {node}: {}", words::brief(request));
         let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Sent, text);
         self.begin_arrow(event, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
@@ -239,8 +239,8 @@ impl Picture {
     }
 
     /// Adds the result that the client gets. It ends an arrow if a node has answered.
-    pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, what: &impl Debug) {
-        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(what));
+    pub fn client_hears(&mut self, at: u64, client: u64, request_id: u64, result: &impl Debug) {
+        let event = self.push(at / MICROSECOND, Lane::Client(client), Kind::Arrived, words::brief(result));
         self.end_arrow(event, MessageKey::new(Lane::World, Lane::Client(client), request_id));
     }
 
@@ -264,7 +264,7 @@ impl Picture {
         }
     }
 
-    fn fault(&mut self, at: u64, id: u64, fault: &Fault, begins: bool) {
+    fn add_fault(&mut self, at: u64, id: u64, fault: &Fault, begins: bool) {
         let verb = if begins { "begins" } else { "ends" };
         self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
         if begins {
@@ -272,8 +272,8 @@ impl Picture {
             let lanes = lanes.into_iter().map(Lane::Node).collect();
             let kind = fault.kind().to_string();
             let text = fault.to_string();
-            self.bands.push(Band { id, kind, begins: at, ends: None, lanes, text });
-        } else if let Some(band) = self.bands.iter_mut().rfind(|band| band.id == id) {
+            self.fault_bands.push(FaultBand { id, kind, begins: at, ends: None, lanes, text });
+        } else if let Some(band) = self.fault_bands.iter_mut().rfind(|band| band.id == id) {
             band.ends = Some(at);
         }
     }
@@ -281,30 +281,30 @@ impl Picture {
     /// Adds an event at a time in microseconds, and returns its number.
     pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
         // While a host is dropped, its time may be unknown, and is then 0.
-        let at = self.events.back().map_or(at, |last| last.at.max(at));
+        let at = self.events.back().map_or(at, |last_event| last_event.at.max(at));
         if self.events.len() == self.events_max {
             self.events.pop_front();
-            self.first += 1;
+            self.first_event_number += 1;
         }
         self.events.push_back(Event { at, lane, kind, text });
-        self.first + self.events.len() - 1
+        self.first_event_number + self.events.len() - 1
     }
 
-    pub(super) fn begin_arrow(&mut self, from: usize, key: MessageKey) {
+    pub(super) fn begin_arrow(&mut self, send_event: usize, key: MessageKey) {
         self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
-        self.arrows.push(Arrow { from, to: key.to, end: End::Open });
+        self.arrows.push(Arrow { from: send_event, to: key.to, end: End::Open });
     }
 
     /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
-    pub(super) fn end_arrow(&mut self, event: usize, key: MessageKey) {
-        if let Some(arrow) = self.open_arrows.get_mut(&key).and_then(VecDeque::pop_front) {
-            self.arrows[arrow].end = End::Arrived(event);
-            self.last_arrived_arrows.insert(key, arrow);
+    pub(super) fn end_arrow(&mut self, arrival_event: usize, key: MessageKey) {
+        if let Some(arrow_index) = self.open_arrows.get_mut(&key).and_then(VecDeque::pop_front) {
+            self.arrows[arrow_index].end = End::Arrived(arrival_event);
+            self.last_arrived_arrows.insert(key, arrow_index);
             if self.open_arrows.get(&key).is_some_and(VecDeque::is_empty) {
                 self.open_arrows.remove(&key);
             }
-        } else if let Some(arrow) = self.last_arrived_arrows.get(&key) {
-            let copy = Arrow { end: End::Copied(event), ..self.arrows[*arrow] };
+        } else if let Some(arrow_index) = self.last_arrived_arrows.get(&key) {
+            let copy = Arrow { end: End::Copied(arrival_event), ..self.arrows[*arrow_index] };
             self.arrows.push(copy);
         }
     }
@@ -408,7 +408,7 @@ mod tests {
         for at in 0..5 {
             sends(&mut picture, at, 1, 2);
         }
-        assert_eq!((picture.first, picture.events.len(), picture.events()), (3, 2, 5));
+        assert_eq!((picture.first_event_number, picture.events.len(), picture.events()), (3, 2, 5));
         hears(&mut picture, 9, 1, 2);
         assert_eq!(picture.arrows[0].end, End::Arrived(5));
     }

@@ -6,7 +6,7 @@ use rivven_cluster::node::{Input, Output};
 use rivven_cluster::swim;
 
 /// Maximum length of a text, in bytes.
-pub(super) const TEXT_MAX: usize = 400;
+pub(super) const EVENT_TEXT_BYTES_MAX: usize = 400;
 
 /// Kind of an event. The page has a symbol for each.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -58,7 +58,7 @@ impl Kind {
 
 /// Formats a value with `Debug`, and truncates the text to a limited length.
 pub fn brief(value: &impl Debug) -> String {
-    truncate(format!("{value:?}"), TEXT_MAX)
+    truncate(format!("{value:?}"), EVENT_TEXT_BYTES_MAX)
 }
 
 /// Truncates a text to at most `length_max` bytes, between two characters.

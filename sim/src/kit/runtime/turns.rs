@@ -24,7 +24,7 @@ pub struct Turns(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
-    changed: Condvar,
+    turn_changed: Condvar,
 }
 
 struct State {
@@ -34,7 +34,7 @@ struct State {
     /// Threads that have not ended.
     threads: BTreeSet<u64>,
     /// Number of the thread that was started last.
-    last_thread: u64,
+    last_thread_number: u64,
     /// Text of the first panic of a thread.
     panic: Option<String>,
 }
@@ -55,8 +55,8 @@ impl Turns {
     pub fn new(rng: Stream) -> Turns {
         THREAD_NUMBER.set(0);
         let threads = BTreeSet::from([0]);
-        let state = State { rng, running_thread: 0, threads, last_thread: 0, panic: None };
-        Turns(Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new() }))
+        let state = State { rng, running_thread: 0, threads, last_thread_number: 0, panic: None };
+        Turns(Arc::new(Inner { state: Mutex::new(state), turn_changed: Condvar::new() }))
     }
 
     /// Offers the turn to the other threads. In one of three cases a random thread goes on.
@@ -97,8 +97,8 @@ impl Turns {
     pub fn start(&self, work: impl FnOnce() + Send + 'static) {
         let thread_number = {
             let mut state = lock(&self.0.state);
-            state.last_thread += 1;
-            let thread_number = state.last_thread;
+            state.last_thread_number += 1;
+            let thread_number = state.last_thread_number;
             state.threads.insert(thread_number);
             thread_number
         };
@@ -113,7 +113,7 @@ impl Turns {
             }
             state.threads.remove(&thread_number);
             state.switch_thread();
-            turns.0.changed.notify_all();
+            turns.0.turn_changed.notify_all();
         };
         std::thread::Builder::new().spawn(thread_main).expect("the system can start a thread");
     }
@@ -125,10 +125,10 @@ impl Turns {
     }
 
     fn await_turn(&self) {
-        self.0.changed.notify_all();
+        self.0.turn_changed.notify_all();
         let mut state = lock(&self.0.state);
         while state.running_thread != THREAD_NUMBER.get() {
-            state = unpoisoned(self.0.changed.wait(state));
+            state = unpoisoned(self.0.turn_changed.wait(state));
         }
     }
 }

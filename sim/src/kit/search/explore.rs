@@ -168,10 +168,10 @@ fn shrink_path<W: SmallWorld>(
         let mut shorter_path = path.clone();
         shorter_path.remove(index);
         match replay(world, &shorter_path) {
-            Some((length, shorter_message)) => {
-                shorter_path.truncate(length);
+            Some((event_count, new_message)) => {
+                shorter_path.truncate(event_count);
                 path = shorter_path;
-                message = shorter_message;
+                message = new_message;
                 // Events that were needed before may be unnecessary after this removal.
                 index = 0;
             }

@@ -125,23 +125,23 @@ pub fn search(
 ) -> Answer {
     let times = (0..=question.intervals).map(|index| end * index / question.intervals.max(1));
     let mut shares = count_failures(&times.collect::<Vec<_>>(), question, violates);
-    let mut step = steepest_rise(&shares, question.draws);
+    let mut steepest_step = steepest_rise(&shares, question.draws);
     for _ in 0..question.cuts {
-        let Some((before, after)) = step else { break };
+        let Some((before, after)) = steepest_step else { break };
         let width = after.at - before.at;
         let times: Vec<Duration> = (1..PIECES).map(|index| before.at + width * index / PIECES).collect();
         let inner_shares = count_failures(&times, question, violates);
         let subdivided_shares: Vec<Share> = [&[before], &inner_shares[..], &[after]].concat();
         shares.extend(inner_shares);
         match steepest_rise(&subdivided_shares, question.draws) {
-            Some(narrower_step) => step = Some(narrower_step),
+            Some(narrower_step) => steepest_step = Some(narrower_step),
             // The rise is spread over the parts, and none of them rises by more than chance.
             None => break,
         }
     }
     shares.sort_by_key(|share| share.at);
     shares.dedup_by_key(|share| share.at);
-    Answer { shares, step, draws: question.draws }
+    Answer { shares, step: steepest_step, draws: question.draws }
 }
 
 impl Answer {
@@ -195,21 +195,21 @@ impl Answer {
 }
 
 /// Returns the neighbours between which the share rises most, if by more than chance. Of equal rises, the first counts.
-fn steepest_rise(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
+fn steepest_rise(shares: &[Share], runs_per_time: u64) -> Option<(Share, Share)> {
     let neighbours = shares.windows(2).map(|pair| (pair[0], pair[1]));
     let rise = |(before, after): &(Share, Share)| after.failed.saturating_sub(before.failed);
     // Of equal elements, `max_by_key` returns the last.
     let (before, after) = neighbours.rev().max_by_key(rise)?;
-    is_significant_rise(before, after, draws).then_some((before, after))
+    is_significant_rise(before, after, runs_per_time).then_some((before, after))
 }
 
 /// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
 /// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
-fn is_significant_rise(before: Share, after: Share, draws: u64) -> bool {
+fn is_significant_rise(before: Share, after: Share, runs_per_time: u64) -> bool {
     let to_u128 = u128::from;
     let rise = to_u128(after.failed.saturating_sub(before.failed));
     let failed_runs = to_u128(before.failed + after.failed);
-    let total_runs = 2 * to_u128(draws);
+    let total_runs = 2 * to_u128(runs_per_time);
     // A two-proportion z-test for z > 3, squared and multiplied out so that it needs only integers.
     rise * rise * total_runs > 9 * failed_runs * total_runs.saturating_sub(failed_runs)
 }

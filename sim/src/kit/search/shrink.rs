@@ -55,7 +55,7 @@ pub fn shrink_any<S: Shrink, V>(
 }
 
 /// The violation of a run and its simulated time, if the run has failed.
-type Failure<V> = Option<(V, Duration)>;
+type RunResult<V> = Option<(V, Duration)>;
 
 /// The budget and the callbacks of a search.
 pub(crate) struct Shrinker<'a, S, V> {
@@ -63,7 +63,7 @@ pub(crate) struct Shrinker<'a, S, V> {
     /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on it.
     pub(crate) jobs: usize,
     /// Runs scenarios.
-    pub(crate) find_failures: &'a dyn Fn(&[S]) -> Vec<Failure<V>>,
+    pub(crate) find_failures: &'a dyn Fn(&[S]) -> Vec<RunResult<V>>,
     /// Receives the smallest scenario so far, and returns whether to continue.
     pub(crate) on_progress: &'a dyn Fn(&Shrunk<S, V>) -> bool,
 }
@@ -126,9 +126,9 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             return;
         };
         let violated_at_ms = saturating_u64(simulated.as_millis());
-        let mut shorter = best.scenario.clone();
-        shorter.faults_mut().retain(|window| window.begins <= violated_at_ms);
-        self.adopt_first_failing(best, vec![Some(shorter)]);
+        let mut smaller = best.scenario.clone();
+        smaller.faults_mut().retain(|window| window.begins <= violated_at_ms);
+        self.adopt_first_failing(best, vec![Some(smaller)]);
     }
 
     /// Removes smaller and smaller groups of faults, until no single fault can be removed (delta debugging).

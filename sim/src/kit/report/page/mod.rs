@@ -8,7 +8,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use serde::Serialize;
 
 use super::node_view::{NodeView, Role};
-use super::picture::{Arrow, Band, End, Event, Lane, Picture};
+use super::picture::{Arrow, End, Event, FaultBand, Lane, Picture};
 use super::words;
 use super::words::Kind;
 
@@ -185,21 +185,21 @@ fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let mut texts = Texts::default();
     let events = event_columns(picture, &lane_indexes, &mut texts);
     let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
-    let end = picture.last_at();
+    let last_event_at = picture.last_at();
     let verdict = caption.verdict.as_ref();
-    let last_event = picture.events.len().saturating_sub(1);
+    let last_event_index = picture.events.len().saturating_sub(1);
     Data {
         format: FORMAT,
         title: &caption.title,
         command: &caption.command,
         about: &caption.about,
-        verdict: verdict.map(|verdict| VerdictData { verdict, event: last_event }),
-        end,
+        verdict: verdict.map(|verdict| VerdictData { verdict, event: last_event_index }),
+        end: last_event_at,
         lanes: lanes.iter().map(LaneData::of).collect(),
         kinds: &Kind::NAMES,
         events,
-        messages: message_columns(picture, &lane_indexes, end),
-        faults: picture.bands.iter().map(|band| FaultData::of(band, &lane_indexes)).collect(),
+        messages: message_columns(picture, &lane_indexes, last_event_at),
+        faults: picture.fault_bands.iter().map(|band| FaultData::of(band, &lane_indexes)).collect(),
         states,
         strings: texts.in_order,
     }
@@ -239,10 +239,10 @@ fn message_columns(
     last_event_at: u64,
 ) -> MessageColumns {
     let mut columns = MessageColumns::default();
-    for Arrow { from: send_event, to, end } in &picture.arrows {
+    for Arrow { from: send_event, to: receiver_lane, end } in &picture.arrows {
         // The picture no longer has the events before its first one.
-        let Some(from) = send_event.checked_sub(picture.first) else { continue };
-        let sent_at = picture.events[from].at;
+        let Some(send_index) = send_event.checked_sub(picture.first_event_number) else { continue };
+        let sent_at = picture.events[send_index].at;
         let (arrival, fate) = match end {
             End::Arrived(event) => (Some(*event), MessageColumns::ARRIVED),
             End::Copied(event) => (Some(*event), MessageColumns::DUPLICATED),
@@ -252,11 +252,11 @@ fn message_columns(
             End::Open => (None, MessageColumns::LOST),
         };
         // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
-        let arrival = arrival.and_then(|event| i64::try_from(event - picture.first).ok());
-        columns.from.push(from);
+        let arrival = arrival.and_then(|event| i64::try_from(event - picture.first_event_number).ok());
+        columns.from.push(send_index);
         columns.to.push(arrival.unwrap_or(MessageColumns::NO_ARRIVAL));
         columns.fate.push(fate);
-        columns.lane.push(lane_indexes[to]);
+        columns.lane.push(lane_indexes[receiver_lane]);
     }
     columns
 }
@@ -300,8 +300,8 @@ impl LaneData {
 }
 
 impl FaultData<'_> {
-    fn of<'a>(band: &'a Band, lanes: &SortedMap<Lane, usize>) -> FaultData<'a> {
-        let Band { kind, begins, ends, lanes: affected_lanes, text, .. } = band;
+    fn of<'a>(band: &'a FaultBand, lanes: &SortedMap<Lane, usize>) -> FaultData<'a> {
+        let FaultBand { kind, begins, ends, lanes: affected_lanes, text, .. } = band;
         let lanes = affected_lanes.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }
     }
