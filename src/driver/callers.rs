@@ -23,8 +23,11 @@ pub(super) struct Callers {
     last_request_id: RequestId,
     started_at: Instant,
     latencies: Latencies,
+    /// Start of the write that is in progress, if there is one.
     write_started_at: Option<Instant>,
+    /// The last time that two processes used the same node ID.
     duplicate_id: Option<Alarm>,
+    /// The last time that a peer violated the Raft protocol.
     raft_violation: Option<Alarm>,
     pub(super) describe_host: Option<DescribeHost>,
 }
@@ -98,6 +101,7 @@ impl Callers {
             Purpose::Health => {
                 let mut vitals = self.vitals(now, read_wall_clock());
                 vitals.is_disk_full = node.accepts_only_deletions();
+                // Clients do not learn when the certificates of other callers expire.
                 if is_client {
                     vitals.caller_expires = None;
                 }

@@ -10,9 +10,9 @@ use crate::base::time::Instant;
 use crate::node::{Input, Lane, Message, Output, Request, StoreTask, WriteBatch};
 use crate::raft::{Body, Indexes};
 
-/// Number of batches after any other work for which more of it is expected.
+/// Number of write batches for which a node counts as busy after a read, records or concurrent writes.
 const BUSY_BATCHES: u8 = 4;
-/// Time after which such work is no longer expected, however few batches there were.
+/// Time after which the node no longer counts as busy, however few batches there were.
 const BUSY_TIME: Duration = Duration::from_millis(10);
 /// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
 const ENTRIES_MAX: usize = 2;
@@ -24,6 +24,7 @@ const ENTRY_BYTES_MAX: usize = 16 * 1024;
 pub(crate) struct Demand {
     /// Number of further batches for which the node counts as busy.
     busy_batches_left: u8,
+    /// Time at which the node stops counting as busy, even if batches are left.
     busy_until: Instant,
     /// Kind of the write that the node has just returned.
     pending_write_kind: Option<OperationKind>,

@@ -29,23 +29,29 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     transport: T,
+    /// Runs the node's storage tasks and background jobs.
     workers: W,
-    /// It is dropped after the workers, because its observer may own the data directory.
+    /// The node with its observer. It is dropped after the workers, because the observer may own the data directory.
     node: Box<N>,
+    /// Queue of the callers' requests, and of the transport's inputs unless they have their own.
     inbox: mpsc::Receiver<Inbound>,
     /// Queue of the transport's inputs, which is read before the inbox. It is closed if they share the inbox.
     pub(crate) inputs: mpsc::Receiver<Inbound>,
     clock: C,
     /// Time that the observer gets with an output: that of the drain, or of an input during it.
     observed_at: Instant,
+    /// The callers that wait for a reply.
     callers: Callers,
-    /// Configured peers that the node has yet to ask for. A transport dials these by itself.
+    /// Configured peers for which the node has not yet returned a `Dial`. The first is skipped, because a transport dials them itself.
     predialed_peers: BTreeSet<PeerName>,
     audit: AuditLog,
+    /// The node's recent load, which decides whether this thread may perform a write itself.
     demand: Demand,
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. After only an [`Input::Leave`], the driver keeps running.
     is_shutting_down: bool,
-    /// Points to [`EventLoop::finish_node_and_notify_observer`], whose bounds `Drop` cannot have, until that has run.
+    /// Points to [`EventLoop::finish_node_and_notify_observer`], and is `None` once that has run.
+    ///
+    /// `Drop` cannot call that method directly, because it cannot have the method's trait bounds.
     finish: Option<fn(&mut Self)>,
 }
 
@@ -149,6 +155,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 break;
             }
             let Some(deadline) = self.node.deadline() else { break };
+            // `observed_at` is the latest reading of the clock.
             let due =
                 if deadline > self.observed_at { Due::At(self.clock.wake_at(deadline)) } else { Due::Now };
             tokio::select! {
@@ -166,7 +173,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         Ok(())
     }
 
-    /// Passes `first` and the inputs queued behind it to the node.
+    /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
     fn receive(&mut self, first: Inbound) -> Result<(), DriverError> {
         let mut next = Some(first);
         // Peers get at most half of a batch, so that they cannot starve callers.
@@ -229,7 +236,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             match self.node.poll(self.observed_at, &mut self.demand) {
                 None => return Ok(ControlFlow::Continue(())),
                 Some(NodeOutput::Send { to, message }) => {
-                    unreachable_peers.extend(self.send(to, message.into()))
+                    if let Some(unreachable_peer) = self.send(to, message.into()) {
+                        unreachable_peers.insert(unreachable_peer);
+                    }
                 }
                 Some(NodeOutput::Dial(name)) => {
                     let was_predialed = self.predialed_peers.remove(&name);
@@ -261,6 +270,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);
                     self.node.observe_settled(now);
+                    // The node learns of one unreachable peer each time that it has settled.
                     if let Some(peer) = unreachable_peers.pop_first() {
                         self.handle(Input::Unreachable(peer))?;
                     }

@@ -99,6 +99,7 @@ impl Handle {
         lineage: Option<crate::node::Lineage>,
         message: Input,
     ) {
+        // One slot is for the message, and one for the announcement of its lineage.
         let Ok(mut slots) = self.inputs.reserve_many(2).await else { return };
         let mut send = |input| slots.next().expect("two slots are reserved").send(Inbound::Input(input));
         // The lock keeps other messages from coming between an announcement and its message.
@@ -164,7 +165,7 @@ impl Handle {
         self.enqueue(&source.sender, request, reply_to).await
     }
 
-    /// Queues a request, and announces its sender if that is not the last one. Returns it if the node has stopped.
+    /// Queues a request, and announces its sender unless that was announced last. Returns the request if the node has stopped.
     async fn enqueue(&self, sender: &Sender, request: Request, reply_to: ReplyTo) -> Option<Inbound> {
         let from = sender.principal.role();
         let request = Inbound::Request { from, request, reply_to };
@@ -177,7 +178,7 @@ impl Handle {
             }
         }
         let _permit = self.caller_permits.acquire().await;
-        // The second attempt reserves a slot for the announcement, too.
+        // The first attempt reserves one slot. If the sender must be announced, the second attempt reserves two.
         for slot_count in 1..=2 {
             let Ok(mut slots) = self.inbox.reserve_many(slot_count).await else { break };
             // The lock keeps other requests from coming between an announcement and its request.

@@ -58,6 +58,7 @@ impl Latencies {
             return;
         }
         let ended_period = core::mem::replace(&mut self.current, Period::new(now));
+        // After two periods or more, the measurements are too old to keep.
         self.previous = if elapsed < 2 * PERIOD { ended_period } else { Period::new(now) };
         // The application may have installed its recorder after it started the node.
         self.histograms = histograms();
@@ -74,6 +75,7 @@ impl Latencies {
 
     /// Sets the rate and the percentiles.
     pub(super) fn fill_vitals(&self, now: Instant, vitals: &mut Vitals) {
+        // At least a second, so that the first requests do not yield a huge rate.
         let elapsed_millis =
             saturating_u64(now.saturating_since(self.previous.started_at).as_millis()).max(1000);
         let request_count = self.previous.request_count + self.current.request_count;
@@ -147,6 +149,7 @@ fn histograms() -> PerOperation<Histogram> {
 /// Returns the bucket for a duration. The buckets are log-linear, as in an HDR histogram.
 fn bucket_of(duration: Duration) -> usize {
     let micros = saturating_u64(duration.as_micros());
+    // A bucket is `1 << shift` microseconds wide. The shift leaves the highest three bits, which select it within its doubling.
     let shift = micros.max(BUCKETS_PER_DOUBLING).ilog2() - BUCKETS_PER_DOUBLING.ilog2();
     to_usize(u64::from(shift) * BUCKETS_PER_DOUBLING + (micros >> shift)).min(BUCKET_COUNT - 1)
 }

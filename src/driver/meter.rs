@@ -23,7 +23,7 @@ use crate::swim::{self, State, Swim};
 /// Interval at which the metrics are updated.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of counters that follow a total of the node.
+/// Upper bound on the number of totals that a [`CounterExporter`] exports: one for each kind of refusal, and up to 48 others.
 const TOTALS_MAX: usize = 48 + Refusal::ALL.len();
 
 /// The gauges that have labels.
@@ -75,7 +75,10 @@ pub fn list() -> Vec<Metric> {
     let mut section = "";
     let mut metrics = Vec::new();
     for line in METRICS_PAGE.lines() {
-        section = line.strip_prefix("## ").unwrap_or(section);
+        if let Some(heading) = line.strip_prefix("## ") {
+            section = heading;
+        }
+        // A row has the form "| `name` | kind | meaning |".
         let Some(row) = line.strip_prefix("| `").and_then(|line| line.strip_suffix(" |")) else { continue };
         let cells: Vec<&str> = row.splitn(3, " | ").collect();
         if let [name, kind, meaning] = cells[..] {
@@ -94,11 +97,13 @@ pub fn list() -> Vec<Metric> {
 /// An [`Observer`] that updates the metrics of a node once a second, and sets its gauges to 0 when it has stopped.
 #[derive(Clone, Copy, Debug)]
 pub struct Meter {
+    /// `None` before the first update.
     next_update_at: Option<Instant>,
-    /// Time of the first update.
+    /// Time of the first update. It has no meaning before that.
     started_at: Instant,
     /// Whether the node had halted or left at the last update.
     had_ended: bool,
+    /// Whether the node ran SWIM at the last update, and so has gauges of members.
     has_gossip: bool,
     /// Whether a leader has asked this node to take over, and that election is not decided yet.
     is_transfer_target: bool,
@@ -120,12 +125,15 @@ impl Default for Meter {
 }
 
 /// Exports the node's totals as counters. Each update must export them in the same order as the previous one.
-struct CounterExporter<'a>(core::slice::IterMut<'a, u64>);
+struct CounterExporter<'a> {
+    /// The previous values of the totals that this update has yet to export.
+    previous_totals: core::slice::IterMut<'a, u64>,
+}
 
 impl CounterExporter<'_> {
     /// Adds the growth of a total to its counter, which may have counted for an earlier node of this process.
     fn export(&mut self, counter: &Counter, total: u64) {
-        let previous_total = self.0.next().expect("each counter has a place");
+        let previous_total = self.previous_totals.next().expect("each counter has a place");
         counter.increment(total.saturating_sub(*previous_total));
         *previous_total = total;
     }
@@ -134,6 +142,7 @@ impl CounterExporter<'_> {
 impl<S: StateMachine> Observer<S> for Meter {
     fn input(&mut self, _now: Instant, input: &Input) {
         if let Input::Message { message: Message::Raft(message), .. } = input {
+            // A leader sends `TimeoutNow` to transfer its leadership.
             self.is_transfer_target |= matches!(message.body, Body::TimeoutNow);
         }
     }
@@ -157,7 +166,7 @@ impl<S: StateMachine> Observer<S> for Meter {
             self.next_update_at = Some(now + UPDATE_INTERVAL);
             self.had_ended = has_ended;
             self.has_gossip = node.gossip().is_some();
-            export(node, &mut CounterExporter(self.previous_totals.iter_mut()));
+            export(node, &mut CounterExporter { previous_totals: self.previous_totals.iter_mut() });
         }
     }
 
@@ -176,6 +185,7 @@ impl Meter {
             counter!("rivven_resignations_total").increment(1);
         } else if let Event::Standing(SoftState { role, leader: Some(_), .. }) = event {
             let was_transfer_target = core::mem::take(&mut self.is_transfer_target);
+            // A leadership transfer is no failover.
             if *role == Role::Leader && !was_transfer_target {
                 counter!("rivven_failovers_total").increment(1);
             }
@@ -222,7 +232,7 @@ fn export<S: StateMachine>(node: &Node<S>, counters: &mut CounterExporter<'_>) {
     if let Some(replicas) = node.replicas() {
         export_replicas(replicas, node.metadata());
     }
-    // These totals come last, so that the others keep their places without them.
+    // A node may lack gossip. Its totals come last, so that the order of the other totals does not depend on that.
     if let Some(swim) = node.gossip() {
         export_gossip(swim, counters);
     }

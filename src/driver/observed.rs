@@ -32,6 +32,7 @@ pub(crate) trait ObservedNode {
 const EXPECT_RUNNING: &str = "the node has not ended";
 
 pub(crate) struct Observed<S, O> {
+    /// `None` after [`ObservedNode::finish`].
     node: Option<NodeMachine<S>>,
     observer: O,
 }

@@ -114,6 +114,7 @@ impl Trigger {
         self.requests.lock_waiters().push(sender);
         self.requests.has_waiters.store(true, Ordering::Release);
         if self.requests.is_closed.load(Ordering::Acquire) {
+            // No recorder is left to answer. Dropping the senders fails their requests, including this one.
             self.requests.lock_waiters().clear();
         }
         // Any request wakes the driver: an idle one would not check for requested recordings.
@@ -129,6 +130,7 @@ pub struct Recorder {
     requests: Arc<RecordingRequests>,
     /// Description of an alarm for which a recording is yet to be written.
     pending_alarm: Option<String>,
+    /// Time of the last alarm that has caused a recording.
     last_recorded_alarm_at: Option<Instant>,
 }
 
@@ -155,7 +157,7 @@ impl Recorder {
         }
     }
 
-    /// Takes the requests for a recording, and its reason. Usually there are none.
+    /// Takes the reason and the waiting callers of the next recording. Returns `None` if none is due, or one is being written.
     fn take_pending_recording(&mut self) -> Option<(Reason, Vec<RecordingSender>)> {
         if self.requests.is_writing.load(Ordering::Acquire) {
             return None;
@@ -193,6 +195,7 @@ impl Recorder {
         }
     }
 
+    /// Frees what the ring has discarded on another thread, so that the node does not wait for it.
     fn free_discarded(&mut self) {
         if let Some(discarded) = self.ring.take_discarded() {
             // Without a thread, it is dropped here.
@@ -239,11 +242,13 @@ impl<S: StateMachine> Observer<S> for Recorder {
             self.write_final_recording(Reason::Halted(describe_halt(halt.clone(), self.settings.payloads)));
         } else if let Some((reason, waiters)) = self.take_pending_recording() {
             self.write_in_background(reason, waiters);
+            // The ring is empty now, and this starts the next recording.
             self.ring.settled(node);
         }
     }
 
     fn panicked(&mut self, _now: Instant, text: &str, node: &Node<S>) {
+        // This records the results that the state machine returned before the panic.
         self.ring.said(node);
         let is_text_included = !node.is_in_state_machine() || self.settings.payloads == Payloads::Whole;
         let text = if is_text_included { text } else { "in its state machine, whose message is omitted" };
@@ -312,7 +317,8 @@ fn save(directory: &Path, tape: Tape) -> io::Result<Written> {
     })?;
     let files = fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path()));
     let mut recordings: Vec<PathBuf> = files.filter(|path| is_recording(path)).collect();
-    // Earlier recordings may have another node ID, or a later time if the clock was set back.
+    // Oldest first. The names alone do not sort that way, because they may have different node IDs. The new recording always
+    // comes last, even if the clock was set back.
     recordings.sort_by_cached_key(|recording| {
         let is_new = *recording == path;
         let timestamp = recording.to_string_lossy().rsplit('-').next().map(str::to_owned);

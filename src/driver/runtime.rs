@@ -37,7 +37,8 @@ use crate::base::primitives::{lock, unpoisoned};
 
 /// Time for which the primary thread may be away before the standby thread runs the tasks.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
-/// Number of tasks after which the runtime polls sockets and timers. A request reaches the followers in fewer. Tokio's
+/// Number of tasks after which the runtime polls sockets and timers. Fewer tasks suffice to forward a request to the
+/// followers. Tokio's
 /// default of 61 delays heartbeats too much when each task has a megabyte of records to send.
 const EVENT_INTERVAL: u32 = 16;
 /// Size of the primary thread's stack in bytes. It is that of a main thread.
@@ -51,6 +52,7 @@ pub(super) type DeliverResult = Box<dyn FnOnce()>;
 thread_local! {
     /// Wakes the loop of the primary thread. `None` on other threads, and while work is deferred.
     static PRIMARY_WAKER: RefCell<Option<Waker>> = const { RefCell::new(None) };
+    /// The work that the primary thread does next, outside of the runtime.
     static DEFERRED_WORK: RefCell<Option<BlockingWork>> = const { RefCell::new(None) };
 }
 
@@ -94,7 +96,8 @@ pub fn run_dedicated<T: Send + 'static>(future: impl Future<Output = T> + Send +
     output.try_recv().map_err(io::Error::other)
 }
 
-/// Lets the current thread do `work` after the tasks that are ready. Returns `false` if it must not block.
+/// Lets the current thread do `work` after the tasks that are ready. Returns whether it will: only the primary thread may
+/// block, and only for one piece of work at a time.
 pub(super) fn defer(work: BlockingWork) -> bool {
     let Some(primary_waker) = PRIMARY_WAKER.take() else { return false };
     DEFERRED_WORK.set(Some(work));
@@ -118,7 +121,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
     let primary = primary.spawn(move || shared.run_primary(&primary_runtime))?;
     coordinator.run_standby(&runtime);
-    // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
+    // The caller must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
     if !lock(&coordinator.state).is_primary_blocked {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }
@@ -136,6 +139,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
 #[derive(Default)]
 struct ThreadCoordinator {
     state: Mutex<State>,
+    /// Wakes the standby thread.
     changed: Condvar,
 }
 
@@ -145,6 +149,7 @@ struct State {
     is_primary_blocked: bool,
     /// Time at which the primary thread last left the runtime. `None` while the standby thread sleeps without a timeout.
     blocked_since: Option<Instant>,
+    /// Whether the future has completed.
     is_finished: bool,
     /// Makes the standby thread leave the runtime.
     standby_waker: Option<Waker>,
@@ -156,6 +161,7 @@ impl ThreadCoordinator {
     fn run_primary(&self, runtime: &Runtime) {
         let mut deliver_result: Option<DeliverResult> = None;
         loop {
+            // Runs the tasks until there is deferred work. The result is `None` when the future has completed.
             let work = runtime.block_on(poll_fn(|context| {
                 if let Some(deliver_result) = deliver_result.take() {
                     deliver_result();
@@ -211,6 +217,7 @@ impl ThreadCoordinator {
             state = match remaining_delay {
                 Some(remaining_delay) => unpoisoned(self.changed.wait_timeout(state, remaining_delay)).0,
                 None if state.is_primary_blocked => return true,
+                // The primary thread has not blocked recently, so this one sleeps until it does.
                 None => {
                     state.blocked_since = None;
                     unpoisoned(self.changed.wait(state))

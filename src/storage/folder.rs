@@ -126,12 +126,12 @@ const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct SystemFolder {
     path: PathBuf,
-    /// `None` if the directory is opened only to read it and has no lock file, or if it comes from `of_others`.
+    /// `None` if the directory is opened only to read it and has no lock file, or if [`SystemFolder::of_others`] has opened it.
     _lock: Option<Arc<Lock>>,
     is_writable: bool,
     /// Whether the file system can write and sync in one call.
     has_dsync: bool,
-    /// Whether a node runs on the directory, so that its store waits for descriptors.
+    /// Whether a node runs on the directory. Opening a file then waits for a free file descriptor, instead of failing.
     is_in_service: Arc<AtomicBool>,
 }
 
@@ -176,7 +176,7 @@ impl SystemFolder {
         })
     }
 
-    /// Opens the directory for [`SystemFolder::look`].
+    /// Opens the directory read-only and with a shared lock, for [`SystemFolder::look`].
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn open_to_read(path: &Path) -> Result<SystemFolder, StorageError> {
         fs::read_dir(path).map_err(|error| open_error(path, &error))?;
@@ -252,7 +252,9 @@ impl SystemFolder {
         Ok(Some(SystemFolder { _lock: Some(Arc::new(Lock(file))), ..self }))
     }
 
-    /// Lets the store of a node wait for descriptors from now on. Fails if the limit is so low that it would wait for ever.
+    /// Marks the directory as used by a running node: from now on, opening a file waits for a free file descriptor.
+    ///
+    /// Fails if the limit of open files is so low that it would wait for ever.
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(crate) fn begin_service(&self) -> Result<(), StorageError> {
         /// Descriptors that a node needs beyond those of its start.
@@ -266,7 +268,7 @@ impl SystemFolder {
 
     /// Opens a file. In service, waits while the process or the system has no free descriptor.
     ///
-    /// That says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
+    /// A lack of descriptors says nothing about the disk, and a peak of load can hit all nodes together. To the node, the wait is a slow disk.
     #[expect(clippy::disallowed_methods, reason = "the system signals no free descriptor")]
     fn retry_until_descriptor_is_free<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         if !self.is_in_service.load(Ordering::Relaxed) {
@@ -300,6 +302,7 @@ fn check_lock(path: &Path, lock_result: Result<(), fs::TryLockError>) -> Result<
     match lock_result {
         Ok(()) => Ok(()),
         Err(fs::TryLockError::WouldBlock) => {
+            // If the file is unreadable, the error does not name the holder.
             let lock_file_content = fs::read_to_string(path.join(LOCK_FILE_NAME)).unwrap_or_default();
             let holder = match lock_file_content.parse::<u32>() {
                 Ok(process_id) if process_id == std::process::id() => " (locked by this process)".to_owned(),
@@ -371,7 +374,7 @@ impl Folder for SystemFolder {
         for ancestor in path.ancestors().skip(1) {
             match sync_if_on_device(ancestor, device) {
                 Ok(true) => {}
-                // At the boundary of another file system, there are no more directories that were created with this one.
+                // This ancestor is on another file system, so it was not created together with the directory.
                 Ok(false) => break,
                 Err(error) if needs_no_sync(&error) => break,
                 Err(error) => return Err(error),
@@ -381,8 +384,11 @@ impl Folder for SystemFolder {
     }
 
     fn write_synced(&self, file: &mut fs::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if self.has_dsync && dsync::write(&*file, offset, bytes)? {
-            return Ok(());
+        if self.has_dsync {
+            let is_durable = dsync::write(&*file, offset, bytes)?;
+            if is_durable {
+                return Ok(());
+            }
         }
         file.write_all_at(bytes, offset).and_then(|()| file.sync_data())
     }

@@ -93,6 +93,7 @@ pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
 
 fn rename_store_files<F: Folder>(folder: &F) -> io::Result<()> {
     let names = folder.list()?;
+    // The number of the last quarantine, or 0 if there was none.
     let mut number = names.iter().filter_map(|name| quarantine_number(name)).max().unwrap_or(0);
     // An interrupted quarantine keeps its number, because a salvage reads only the files of one number.
     let would_overwrite = |name: &String| names.contains(&format!("damaged.{number}.{name}"));

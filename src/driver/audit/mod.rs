@@ -62,7 +62,7 @@ const RECORDS: &str = "records";
 enum EventKind {
     Privileged,
     Refusal,
-    /// A node repeats its messages many times per second.
+    /// A message of a peer that was dropped. Its limit is low, because a node repeats its messages many times per second.
     Message,
 }
 
@@ -81,6 +81,7 @@ impl EventKind {
 #[derive(Debug)]
 struct Window {
     ends_at: Instant,
+    /// Events that were written to the log in this period.
     written_count: u32,
     /// Events that were left out since the last one that was written.
     suppressed_count: u64,
@@ -124,7 +125,7 @@ impl AuditLog {
         Some(core::mem::take(&mut window.suppressed_count))
     }
 
-    /// Logs the request of a peer without a certificate.
+    /// Logs the request of a peer without a certificate. `result` is its outcome, or the reason for its refusal.
     #[cfg(feature = "quic-base")]
     pub(crate) fn record_unauthenticated(
         &self,
@@ -148,7 +149,9 @@ impl AuditLog {
     }
 }
 
-/// Writes an event. An error is a refusal. The sender is `None` for a peer that has not proved a name.
+/// Writes an event. `result` is the outcome, or the reason for a refusal.
+///
+/// `suppressed` is the number of events that were left out before this one. The sender is `None` for a peer that has not proved a name.
 pub(crate) fn write(
     sender: Option<&Sender>,
     address: Option<SocketAddr>,
@@ -213,7 +216,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Records what a request is, before the node takes it.
+    /// Begins the audit of a request. Call it before the request is moved to the node.
     pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> AuditedRequest {
         let Description { text, logged_results } = describe(request);
         AuditedRequest { source: Arc::clone(self), request: text, logged_results, topics: None }
@@ -235,8 +238,10 @@ impl Source {
 /// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.
 pub(crate) struct AuditedRequest {
     source: Arc<Source>,
+    /// The description of the request in the log.
     request: Cow<'static, str>,
     logged_results: LoggedResults,
+    /// The names of the topics that the request refers to by ID, if they are looked up.
     topics: Option<TopicNames>,
 }
 
@@ -252,7 +257,9 @@ enum LoggedResults {
 }
 
 impl AuditedRequest {
-    /// Returns the request for the names of topics that the node must get before this one, and the receiver of the names.
+    /// Prepares a lookup of the topic names that the log shows for `request`, or returns `None` if it needs none.
+    ///
+    /// The caller sends the returned request first, and passes its reply to the returned [`TopicNames`].
     pub(super) fn topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
         if self.logged_results == LoggedResults::RefusalsOnly {
             return None;
@@ -263,7 +270,9 @@ impl AuditedRequest {
         Some((lookup_request, topics))
     }
 
+    /// Logs the reply, if it is a refusal or the result of a privileged request.
     pub(crate) fn end(mut self, reply: &Reply) {
+        // The replacement keeps `drop` from also logging an unknown result.
         let logged_results = core::mem::replace(&mut self.logged_results, LoggedResults::RefusalsOnly);
         if let Some(reason) = refusal_reason(reply) {
             metrics::counter!("rivven_requests_denied_total").increment(1);
@@ -455,7 +464,7 @@ fn describe_node_request(request: NodeRequest) -> Description {
             let text = format!("end{when} the sessions {sessions}").into();
             Description { text, logged_results: LoggedResults::PolicyChange }
         }
-        // Only the first page of the list is logged.
+        // Only the first page of the list is logged. It begins at session 0.
         NodeRequest::Access(AccessQuery::Sessions(_, from)) if from.value() == 0 => {
             Description::privileged("list sessions")
         }

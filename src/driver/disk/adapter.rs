@@ -18,6 +18,7 @@ pub(crate) struct DiskWorkers<D> {
     node: NodeId,
     /// Results that need no waiting.
     ready_results: VecDeque<NodeInput>,
+    /// The results of the jobs and upkeep tasks that are running.
     pending_inputs: Vec<PendingInput>,
 }
 
@@ -44,6 +45,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
                 self.pending_inputs.push(Box::pin(async move { Input::upkeep_done(node, result.await) }));
             }
             StoreOperation::CheckFreeSpace if self.disk.regains_room() => {
+                // The time only becomes the job ID of the input.
                 self.ready_results.push_back(compat::input::room_is_back(self.node, Instant::ORIGIN).into());
             }
             StoreOperation::CheckFreeSpace | StoreOperation::Tidy => {}

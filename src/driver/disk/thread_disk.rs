@@ -29,6 +29,7 @@ use crate::storage::{Storage, StorageError};
 pub struct ThreadDisk {
     threads: Threads<StoreCall>,
     shared: Arc<Shared>,
+    /// Whether the store can save snapshots on another thread than its own.
     has_saver: bool,
     results: mpsc::UnboundedReceiver<Completion>,
     /// Result of the check for free space that is in progress.
@@ -49,7 +50,9 @@ impl Operation for StoreCall {
 }
 
 struct Shared {
+    /// Fails all operations after the store has failed once.
     guard: StoreGuard,
+    /// Whether a failed write was sent to the node.
     is_failure_reported: AtomicBool,
     outbox: mpsc::UnboundedSender<Completion>,
 }
@@ -98,7 +101,7 @@ impl ThreadDisk {
         self.threads.submit(kind, StoreCall(Box::new(move |storage| run(&shared, storage))));
     }
 
-    /// Queues an operation whose result has a channel of its own. That closes if the store has failed.
+    /// Queues an operation whose result has a channel of its own. The channel closes if the store has failed.
     fn submit_with_result<T: Send + 'static>(
         &self,
         run: impl FnOnce(&mut dyn Storage) -> Result<T, StorageError> + Send + 'static,
@@ -198,6 +201,7 @@ impl Disk for ThreadDisk {
     }
 
     fn regains_room(&mut self) -> bool {
+        // This must not block, so it returns the result of the previous check, and starts the next one.
         let previous_check = self.space_check.as_mut().map(oneshot::Receiver::try_recv);
         let is_check_running = previous_check == Some(Err(oneshot::error::TryRecvError::Empty));
         if !is_check_running {

@@ -20,7 +20,8 @@ use crate::base::primitives::{lock, unpoisoned};
 use crate::node::IDLE_TIME;
 use crate::storage::Storage;
 
-/// Maximum duration of a write for which a node should wait. Beside a longer one, two wake-ups do not matter.
+/// Maximum duration of a write for which the node's own thread should block. For a longer write, the two thread wake-ups of a
+/// handover do not matter.
 const FAST_WRITE_DURATION_MAX: Duration = Duration::from_millis(2);
 /// Number of consecutive writes above [`FAST_WRITE_DURATION_MAX`] after which a disk counts as slow.
 const SLOW_DISK_THRESHOLD: u32 = 2;
@@ -32,8 +33,9 @@ pub(crate) enum OperationKind {
     Write,
     /// A short write, during which the node will probably have nothing else to do.
     LoneWrite,
-    /// Closes the store, after all reads, too.
+    /// Closes the store. It waits for the queued reads, too.
     Last,
+    /// Any other operation, such as saving a snapshot. It is queued with the writes.
     Other,
 }
 
@@ -52,14 +54,16 @@ struct Queue<T> {
     /// All operations but reads, in order.
     writes: VecDeque<(OperationKind, T)>,
     reads: VecDeque<QueuedRead<T>>,
+    /// Number of operations that were ever added to `writes`.
     queued_write_count: u64,
+    /// Number of operations that were ever taken from `writes`.
     taken_write_count: u64,
     /// Whether the last operation was a write.
     last_was_write: bool,
 }
 
 struct QueuedRead<T> {
-    /// Number of writes that were queued before it.
+    /// Number of writes that were queued before it. The read waits until all of them are taken.
     writes_before: u64,
     operation: T,
 }
@@ -110,7 +114,9 @@ pub(super) struct StorageThread<T: Operation>(Arc<Shared<T>>);
 
 struct Shared<T: Operation> {
     state: Mutex<State<T>>,
+    /// Wakes the storage thread.
     changed: Condvar,
+    /// Receives the results of the operations.
     outbox: mpsc::UnboundedSender<T::Output>,
 }
 
@@ -118,6 +124,7 @@ struct State<T> {
     queue: Queue<T>,
     /// `None` while a thread uses the store.
     store: Option<Store>,
+    /// Whether the [`StorageThread`] was dropped, so that no more operations arrive.
     is_closed: bool,
 }
 
@@ -200,7 +207,7 @@ impl<T: Operation> Shared<T> {
         }
     }
 
-    /// Performs a write in place of the storage thread, unless that has begun it or has other operations.
+    /// Performs a write in place of the storage thread, unless that thread has begun it or other operations are queued.
     fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
@@ -214,7 +221,8 @@ impl<T: Operation> Shared<T> {
             None
         };
         let state = self.state();
-        // Without maintenance to do, the storage thread sleeps without a timeout, and has to schedule its maintenance.
+        // Without maintenance to do, the storage thread sleeps without a timeout. So it must be woken if the write has made
+        // maintenance due.
         let has_new_maintenance = had_no_maintenance
             && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
         let has_work = state.queue.len() > 0 || state.is_closed || has_new_maintenance;
@@ -249,7 +257,7 @@ impl<T: Operation> Shared<T> {
 struct Store {
     storage: Box<dyn Storage>,
     maintenance: Maintenance,
-    /// Time of the next step of maintenance, unless an operation comes first.
+    /// Time of the next step of maintenance, unless an operation comes first. `None` if there is nothing to do.
     next_maintenance_at: Option<Instant>,
     /// Number of consecutive writes that took longer than [`FAST_WRITE_DURATION_MAX`].
     consecutive_slow_writes: u32,
@@ -273,6 +281,7 @@ impl Store {
                 0
             };
         }
+        // Each operation postpones pending maintenance, and each but a read may cause some.
         if self.next_maintenance_at.is_some() || kind != OperationKind::Read {
             self.next_maintenance_at = Some(ended_at + IDLE_TIME);
         }

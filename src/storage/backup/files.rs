@@ -102,6 +102,7 @@ fn write_backup_file(
 /// A new file for a backup. It gets its name only when it is durable, and is removed if it is dropped before.
 pub struct BackupFile<F: Folder = SystemFolder> {
     folder: F,
+    /// The final name. Until [`BackupFile::finish`], the file has a temporary one.
     name: String,
     writer: BufWriter<FileWriter<F::File>>,
 }
@@ -158,7 +159,7 @@ impl<F: Folder> Write for BackupFile<F> {
 
 impl<F: Folder> Drop for BackupFile<F> {
     fn drop(&mut self) {
-        // A leftover has another name, and is never taken for a backup.
+        // If this fails, the leftover keeps its temporary name, and is never taken for a backup.
         let _ = self.folder.remove(&temporary_name(&self.name));
     }
 }
@@ -170,6 +171,7 @@ fn temporary_name(name: &str) -> String {
 /// Writes to a file, from its beginning on.
 struct FileWriter<B> {
     file: B,
+    /// Offset of the next write.
     end: u64,
 }
 
@@ -290,6 +292,7 @@ pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError>
     mark_and_clear(folder).map_err(|error| folder_error(folder, &error))
 }
 
+/// Makes the marker of a restore durable, and then removes the files of the store.
 fn mark_and_clear<F: Folder>(folder: &F) -> io::Result<()> {
     folder.create(RESTORE_MARKER)?.sync()?;
     folder.sync()?;

@@ -42,7 +42,9 @@ const FRAME_BYTES_MAX: u64 = 1 << 36;
 /// The properties that the number of a format stands for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
+    /// Whether the backup has the database of a state on disk.
     pub(crate) has_database: bool,
+    /// Whether the changes of different partition logs may alternate.
     pub(crate) is_interleaved: bool,
 }
 
@@ -81,7 +83,7 @@ pub(crate) enum BackupFrame {
     End(u64),
     /// A part of the database of a state on disk.
     Database(Bytes),
-    /// The backup has the records of all partitions. The snapshot and the entries of its head come before that head.
+    /// Begins the backup of a cluster. Its snapshot and its entries are not in the `Head`, but in frames before it.
     OfCluster,
     /// A chunk of the snapshot's state, in the backup of a cluster.
     Snapshot(Bytes),
@@ -98,7 +100,9 @@ pub(crate) struct Writer<W> {
     checksum: u64,
     /// Changes that are not written yet.
     part: Vec<Change>,
+    /// Approximate size of these changes.
     part_bytes: usize,
+    /// Number of parts that were written.
     part_count: u64,
     /// Size of all records so far, in bytes.
     pub(crate) record_bytes: u64,
@@ -161,6 +165,7 @@ pub(super) fn record_bytes(change: &Change) -> usize {
 /// Reads the frames of a backup, and checks their checksums.
 pub(super) struct Reader<R> {
     input: R,
+    /// Checksum of the last frame, which seeds that of the next.
     checksum: u64,
     pub(super) format: Format,
 }

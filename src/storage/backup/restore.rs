@@ -25,19 +25,23 @@ use crate::storage::{Owner, Storage};
 /// An open backup whose header has been validated.
 pub struct Backup<R> {
     reader: Reader<R>,
+    /// The identity and the Raft state of the node from which the backup was taken.
     head: Head,
     /// The node as which it is restored.
     owner: Owner,
+    /// Whether the backup is of a running cluster, and not of one stopped node.
     is_cluster_backup: bool,
     /// Time from which the new index and term are derived.
     wall_clock: WallSeconds,
     /// The database into which a state on disk is restored.
     database: Option<DatabaseHandle>,
-    /// The rules of that database, unless its state machine has loaded the backup.
+    /// The versions that this database supports, which the restore has yet to check against the backup.
+    ///
+    /// `None` without a database, and after [`Backup::for_machine`], whose state machine has loaded the backup.
     unchecked_rules: Option<Rules>,
     /// The snapshot that replaces the log, if the database imports a state in memory.
     imported_snapshot: Option<Snapshot>,
-    /// The ID of the independent cluster that it becomes.
+    /// The new ID if the restore creates an [independent](Backup::independent) cluster.
     new_cluster_id: Option<ClusterId>,
 }
 
@@ -176,7 +180,8 @@ impl<R: Read> Backup<R> {
         if let Some(active_rules) = cluster_state.rules() {
             rules.check(active_rules).map_err(unloadable_error)?;
         }
-        // A wrapper can add the database in a later version.
+        // A state machine can move its state into a database with a later version. Before its last version, a backup without
+        // a database may therefore be right.
         if !has_database && cluster_state.version() >= *rules.versions().end() {
             return Err(unloadable_error(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
@@ -198,7 +203,8 @@ impl<R: Read> Backup<R> {
     ///
     /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
-        self.forced_recovery_with(self.is_cluster_backup.then(|| Copies::complete(self.owner.node)))
+        let copies = if self.is_cluster_backup { Some(Copies::complete(self.owner.node)) } else { None };
+        self.forced_recovery_with(copies)
     }
 
     /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
@@ -212,6 +218,7 @@ impl<R: Read> Backup<R> {
         Ok((self.forced_recovery_with(copies)?, logs.gaps))
     }
 
+    /// Plans the forced recovery. `copies` says which partitions the backup of a cluster has; it is `None` for that of a node.
     fn forced_recovery_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
         let mut recovery = self.durable().survive_from(
             self.head.owner.node,
@@ -228,6 +235,7 @@ impl<R: Read> Backup<R> {
         Ok(recovery)
     }
 
+    /// Returns the durable state in the head of the backup, which has no partition logs.
     fn durable(&self) -> Durable {
         let Head { snapshot, entries, hard_state, standing, .. } = self.head.clone();
         Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
@@ -251,6 +259,7 @@ impl<R: Read> Backup<R> {
     ///
     /// [`BackupError`] if the backup is damaged or incomplete, or the storage fails.
     pub fn restore(mut self, storage: &mut impl Storage) -> Result<Contents, BackupError> {
+        // A backup from which no node can recover is rejected before anything is written.
         self.survivor()?;
         self.check_database()?;
         storage.recover()?;
@@ -286,6 +295,8 @@ impl<R: Read> Backup<R> {
     }
 
     /// Reads to the end of the backup, and passes on its records and the parts of its database.
+    ///
+    /// For the backup of a cluster, it also returns which partitions the backup has.
     fn read_remaining_frames(
         &mut self,
         mut write_batch: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
@@ -335,9 +346,12 @@ fn unloadable_error(error: impl Into<StartError>) -> BackupError {
 /// The partition logs that were restored so far.
 #[derive(Default)]
 struct RestoredLogs {
+    /// The offset after the last record of each log.
     log_ends: SortedMap<PartitionId, Offset>,
+    /// Number of [`BackupFrame::Part`] frames. Each becomes one write batch.
     part_count: u64,
     record_bytes: u64,
+    /// The records that the backup of a cluster could not copy.
     gaps: Vec<Gap>,
 }
 
@@ -352,15 +366,17 @@ impl RestoredLogs {
             .retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
         include_first_batch(&mut changes);
         for change in &changes {
-            self.check(change)?;
+            self.advance_log_end(change)?;
             self.record_bytes += to_u64(record_bytes(change));
         }
         self.part_count += 1;
         Ok(WriteBatch { id: WriteId::new(self.part_count), logs: changes, ..WriteBatch::default() })
     }
 
-    /// Checks that a change continues its log. A store would accept a log with a gap, and then refuse to open.
-    fn check(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
+    /// Updates the end of the log that a change belongs to, and fails unless the change continues that log.
+    ///
+    /// A store would accept a log with a gap, and then refuse to open.
+    fn advance_log_end(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
         let end = self.log_ends.remove(partition);
         // `None` if the change does not continue the log.
         let new_end = match what {
@@ -385,6 +401,7 @@ impl RestoredLogs {
         Copies {
             node: owner.node,
             deleted: metadata.topics().map(|(id, _)| id).filter(|id| !topics.contains(id)).collect(),
+            // A gap without an end reaches to the end of its log.
             partial: self.gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
             missing: partitions.filter(|partition| !self.log_ends.contains_key(partition)).collect(),
         }
@@ -399,10 +416,8 @@ fn include_first_batch(part: &mut [Change]) {
         ..,
     ] = part
         && partition == batch_partition
-        && start
-            .value()
-            .checked_sub(batch.first.value())
-            .is_some_and(|trimmed_count| trimmed_count < batch.count.into())
+        && let Some(trimmed_count) = start.value().checked_sub(batch.first.value())
+        && trimmed_count < u64::from(batch.count)
     {
         *start = batch.first;
     }

@@ -1,4 +1,6 @@
-//! Partition logs in redb: one table of extents, and one of batches.
+//! Partition logs in redb: one table of their bounds, and one of batches.
+
+use core::ops::RangeInclusive;
 
 use redb::{ReadTransaction, ReadableDatabase as _, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
@@ -25,6 +27,8 @@ struct LogBounds {
 
 const LOGS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
 const BATCHES: TableDefinition<'_, BatchKey, &[u8]> = TableDefinition::new("partition batches");
+
+const ALL_OFFSETS: RangeInclusive<u64> = 0..=u64::MAX;
 
 type LogTable<'a> = redb::Table<'a, LogKey, &'static [u8]>;
 type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
@@ -93,7 +97,7 @@ impl RedbStorage {
                 end = batch.end();
             }
             What::Truncate(offset) => {
-                self.drop_batches(batches, (topic, number), offset.value(), u64::MAX)?;
+                self.drop_batches(batches, (topic, number), offset.value()..=u64::MAX)?;
                 self.shorten_last_batch(batches, (topic, number), *offset)?;
                 self.drop_trimmed_batches(batches, (topic, number), start)?;
                 end = end.min(*offset).max(start);
@@ -105,14 +109,14 @@ impl RedbStorage {
                 self.drop_trimmed_batches(batches, (topic, number), start)?;
             }
             What::Restart(new_start) => {
-                self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
+                self.drop_batches(batches, (topic, number), ALL_OFFSETS)?;
                 start = *new_start;
                 end = *new_start;
                 high_watermark = *new_start;
             }
             What::Committed(offset) => high_watermark = *offset,
             What::Remove => {
-                self.drop_batches(batches, (topic, number), 0, u64::MAX)?;
+                self.drop_batches(batches, (topic, number), ALL_OFFSETS)?;
                 bounds_table.remove((topic, number)).map_err(|error| self.storage_error(error))?;
                 return Ok(());
             }
@@ -141,15 +145,14 @@ impl RedbStorage {
         Ok(())
     }
 
-    /// Removes the batches that begin between these offsets, inclusive.
+    /// Removes the batches that begin at one of these offsets.
     fn drop_batches(
         &self,
         batches: &mut BatchTable<'_>,
         (topic, number): LogKey,
-        first_offset: u64,
-        last_offset: u64,
+        offsets: RangeInclusive<u64>,
     ) -> Result<(), StorageError> {
-        let range = (topic, number, first_offset)..=(topic, number, last_offset);
+        let range = (topic, number, *offsets.start())..=(topic, number, *offsets.end());
         batches.retain_in(range, |_, _| false).map_err(|error| self.storage_error(error))
     }
 
@@ -169,6 +172,7 @@ impl RedbStorage {
         self.decode_batch(key.value(), value.value()).map(Some)
     }
 
+    /// Lowers the record count of the batch that contains `end`, so that it ends there.
     fn shorten_last_batch(
         &self,
         batches: &mut BatchTable<'_>,
@@ -184,6 +188,7 @@ impl RedbStorage {
         Ok(())
     }
 
+    /// Removes the batches whose records are all before `start`.
     fn drop_trimmed_batches(
         &self,
         batches: &mut BatchTable<'_>,
@@ -196,13 +201,14 @@ impl RedbStorage {
         if first_kept_offset == 0 {
             return Ok(());
         }
-        self.drop_batches(batches, key, 0, first_kept_offset - 1)
+        self.drop_batches(batches, key, 0..=first_kept_offset - 1)
     }
 
     pub(super) fn read_batches(&self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let transaction = self.database.begin_read().map_err(|error| self.storage_error(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let (topic, number) = key(read.partition);
+        // The read begins with the batch that contains `read.from`, if there is one.
         let candidate_batch =
             self.last_batch_before(&batches, (topic, number), read.from.value().saturating_add(1))?;
         let first_offset =
@@ -244,7 +250,7 @@ impl RedbStorage {
                 None => return Ok(UpkeepResult::Declined),
             };
             if is_damaged {
-                // Either log may have been truncated within the batch.
+                // This log, or the one that the copy comes from, may have been truncated within the batch.
                 let end = self.end_of_batch(&transaction, &table, key)?;
                 if batch.end() < end {
                     return Ok(UpkeepResult::Declined);
@@ -259,7 +265,7 @@ impl RedbStorage {
         Ok(UpkeepResult::Repaired(repaired_count))
     }
 
-    /// Returns the offset after a stored batch, without reading its value.
+    /// Returns the offset after a stored batch, without reading its value: the start of the next batch, or the end of the log.
     fn end_of_batch(
         &self,
         transaction: &WriteTransaction,
@@ -309,7 +315,7 @@ fn name((topic, number): LogKey) -> String {
     format!("the log of partition {number} of topic {topic}")
 }
 
-/// Returns the key of a record in the form that its checksum covers. For an extent, `first_offset` is 0.
+/// Returns the key of a record in the form that its checksum covers. For the bounds of a log, `first_offset` is 0.
 fn checksum_key(topic: u64, number: u32, first_offset: u64) -> Vec<u8> {
     [&topic.to_le_bytes()[..], &number.to_le_bytes(), &first_offset.to_le_bytes()].concat()
 }

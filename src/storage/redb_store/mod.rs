@@ -4,7 +4,7 @@
 //!   table "meta":  format │ owner │ boot │ standing │ snapshot │ hard state
 //!   table "log":   index ──► entry
 //!   table "snapshots":  index, term, part ──► bytes
-//!   table "partition logs":     topic, partition ──► extent
+//!   table "partition logs":     topic, partition ──► bounds
 //!   table "partition batches":  topic, partition, first offset ──► batch
 //! ```
 //!
@@ -57,7 +57,9 @@ const PART_BYTES: usize = 256 * 1024;
 struct SnapshotRecord {
     at: Position,
     membership: Membership,
+    /// Length of the state, in bytes.
     length: u64,
+    /// XXH3-64 of the state.
     checksum: u64,
 }
 
@@ -83,10 +85,11 @@ fn part_keys_of(position: Position) -> core::ops::RangeInclusive<PartKey> {
 /// A [`Storage`] in a single redb database file. Each write batch is one transaction, with two syncs.
 pub struct RedbStorage {
     database: PanicSafeDatabase,
+    /// The name of the store in errors, which is usually its path.
     place: String,
 }
 
-/// A database that closes without a panic, even if its file is damaged.
+/// A database that closes without a panic, even if its file is damaged. It is `None` only while it is dropped.
 struct PanicSafeDatabase(Option<Database>);
 
 impl Deref for PanicSafeDatabase {
@@ -149,6 +152,7 @@ impl RedbStorage {
         let io_failure =
             |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
         match create() {
+            // The store is closed before its file is renamed.
             Ok(store) => drop(store),
             Err(in_use @ StorageError::InUse { .. }) => return Err(in_use),
             Err(_) if temporary_path.exists() => {
@@ -182,6 +186,7 @@ impl RedbStorage {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES);
         let create = || builder.create_with_backend(RewritingBackend::new(backend));
+        // The outer error is a panic of redb.
         let result = catch_unwind(AssertUnwindSafe(create));
         let database = match result {
             Ok(Ok(database)) => database,
@@ -204,6 +209,7 @@ impl RedbStorage {
     /// the checksums of the records would not reveal.
     fn check_pages(&mut self) -> Result<(), StorageError> {
         let RedbStorage { database, place } = self;
+        // The outer error is a panic of redb, and the flag says whether the file was intact.
         let result = catch_unwind(AssertUnwindSafe(|| database.check_integrity()));
         match result {
             Ok(Ok(true)) => Ok(()),
@@ -326,6 +332,7 @@ impl RedbStorage {
             return Ok(());
         }
         let mut log = transaction.open_table(LOG).map_err(|error| self.storage_error(error))?;
+        // Each `retain_in` removes its whole range. An installed snapshot replaces all entries.
         if snapshot.is_some() {
             log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.storage_error(error))?;
         }
@@ -377,6 +384,7 @@ impl RedbStorage {
         Ok(())
     }
 
+    /// Stores the state of a snapshot, and removes that of all others but the current one. A later batch makes it current.
     fn save_snapshot(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let transaction = self.begin_write()?;
         {

@@ -64,13 +64,14 @@ impl ChainLink {
 pub(super) struct DecodedRecord {
     pub(super) header: RecordHeader,
     pub(super) record: Record<'static>,
-    /// Number of the segment, and offset of the first payload in it.
+    /// Number of the segment that contains the record.
     segment: u64,
+    /// Offset of the record's first payload in that segment.
     payloads_offset: u64,
     pub(super) payload_bytes: u64,
-    /// Offsets of the payloads that are damaged.
+    /// Offsets of the damaged payloads in the segment, in ascending order.
     pub(super) damaged_payloads: Vec<u64>,
-    /// Whether a checksum confirms the rest of the record.
+    /// Whether a checksum confirms the record apart from its payloads: that of the whole record, or its seal.
     pub(super) is_confirmed: bool,
 }
 
@@ -173,7 +174,7 @@ impl LoadedSegment {
         Ok(content)
     }
 
-    /// Makes sure that a header has these bytes.
+    /// Overwrites the header at `offset` with `expected`, and records each byte that differs as a correction.
     fn correct_header(&mut self, offset: u64, expected: &[u8]) {
         let actual = &mut self.bytes[to_usize(offset)..][..expected.len()];
         if actual == expected {
@@ -198,6 +199,7 @@ impl LoadedSegment {
         let damaged_header = RecordHeader::decode_unchecked(bytes)?;
         let rest = &bytes[RECORD_HEADER_BYTES..];
         let links = self.possible_links(offset, damaged_header)?;
+        // The stored length may be damaged, so the body supplies it. Its head is the part before the payloads.
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(rest).ok()?;
         let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
         let body = rest.get(..head_bytes.checked_add(payload_bytes)?)?;
@@ -205,7 +207,7 @@ impl LoadedSegment {
         let mut candidates = links
             .into_iter()
             .map(|link| self.header.record_header(offset, link.serial, link.previous_checksum, body));
-        // A header that continues a known predecessor is not stale.
+        // A header that continues a known predecessor is no leftover in a recycled file, so its other fields confirm it.
         let has_predecessor = offset > SEGMENT_HEADER_BYTES;
         let header = candidates.find(|candidate| {
             let is_confirmed_by_next =
@@ -228,7 +230,8 @@ impl LoadedSegment {
         if offset != SEGMENT_HEADER_BYTES {
             return None;
         }
-        // The predecessor is in another segment, so only damage to one byte of the link can be undone.
+        // The predecessor is in another segment, and so unknown. This tries each change of one byte of the link, and keeps
+        // those that make the header valid.
         let mut links = Vec::new();
         for position in CHAIN_LINK_RANGE {
             for mask in 1..=u8::MAX {
@@ -241,6 +244,7 @@ impl LoadedSegment {
                 }
             }
         }
+        // The damage may also be outside of the link.
         links.push(ChainLink::of(damaged_header));
         Some(links)
     }
@@ -249,7 +253,7 @@ impl LoadedSegment {
         to_u64(self.bytes.len())
     }
 
-    /// Returns the header of the record at `offset`, if the whole record is valid.
+    /// Returns the header of the record at `offset`, if the whole record is valid or can be corrected.
     pub(super) fn valid_record_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let header = self.record_header(offset).or_else(|| self.rebuild_header(offset))?;
         self.previous_record = Some(PreviousRecord { end: offset + record_bytes(header.length), header });
@@ -268,9 +272,12 @@ impl LoadedSegment {
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
     ///
-    /// Without a seal, no checksum confirms the rest of the body. But damage that extends from there into the first payload
-    /// changes the length of the last batch, and then the lengths do not add up. Only high watermarks may follow that length:
-    /// do not use them.
+    /// Without a seal, no checksum confirms the head of the body, which is the part before the payloads. The record is then
+    /// accepted as unconfirmed in two cases:
+    ///
+    /// - Its first payload is intact, so the damage has not spread from the head to the payloads.
+    /// - The head ends with the length of a batch. Damage that spreads from the head to the first payload changes that length,
+    ///   and then the record does not decode. Only high watermarks may follow that length, so the caller must not use them.
     pub(super) fn decode_with_damaged_payload(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.record_header(offset)?;
         let decoded = self.decode(offset, header).ok()?;
@@ -284,12 +291,15 @@ impl LoadedSegment {
             return logs::is_sealed(head, header.serial)
                 .then_some(DecodedRecord { damaged_payloads, ..decoded });
         }
-        let changes = decoded
+        let changes_without_watermarks = decoded
             .changes()
             .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
-        let ends_with_length = changes.last()?.batch().is_some();
-        let is_first_payload_intact = *damaged_payloads.first()? > decoded.payloads_offset;
-        let is_plausible = is_first_payload_intact || ends_with_length;
+        let last_change = changes_without_watermarks.last()?;
+        let ends_with_batch_length = last_change.batch().is_some();
+        // Without a damaged payload, the damage is in the head.
+        let first_damaged_offset = *damaged_payloads.first()?;
+        let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
+        let is_plausible = is_first_payload_intact || ends_with_batch_length;
         is_plausible.then_some(DecodedRecord { damaged_payloads, is_confirmed: false, ..decoded })
     }
 
@@ -340,6 +350,7 @@ impl LoadedSegment {
             payload.contains(&byte) && records::is_sound(&self.bytes[payload])
         };
         if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(is_now_intact)) {
+            // No payload confirms the correction, so it is undone.
             self.bytes[byte] ^= mask;
             return false;
         }
@@ -350,8 +361,9 @@ impl LoadedSegment {
         true
     }
 
-    /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment. Returns the first offset at which
-    /// there is none, if that is before `end`.
+    /// Passes each confirmed record before `end` to `visit`, with the bytes of the segment.
+    ///
+    /// Returns the offset of the first hole, which is a place before `end` that no confirmed record covers.
     pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(DecodedRecord, &[u8])) -> Option<u64> {
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut first_hole = None;
@@ -379,8 +391,7 @@ pub(super) fn first_record(folder: &dyn AnyFolder, number: u64, owner_hash: u64)
 
 /// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
 ///
-/// A write that the disk has misdirected may have replaced the last records before it, too. Then no record is left behind
-/// them at its own place.
+/// If the disk misdirects a write onto the last records, the misplaced record is the only sign that they are lost.
 pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64) -> bool {
     let length = content.length();
 
@@ -392,7 +403,7 @@ pub(super) fn has_later_record(content: &LoadedSegment, offset: u64, serial: u64
             return false;
         }
         let original_offset = offset_finder.find(&header);
-        // Few other bytes get this far, so that few bodies are read in vain.
+        // Bytes that are no header rarely yield a possible offset, so few bodies are checksummed in vain.
         let is_possible = original_offset < length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
         is_possible && content.header.is_valid_body(original_offset, header, body)
@@ -425,6 +436,7 @@ pub(super) fn read_with_bad_blocks_zeroed(
         result => return result,
     }
     while !buffer.is_empty() {
+        // Each read ends at the next block boundary.
         let length = (BLOCK_BYTES - to_usize(offset) % BLOCK_BYTES).min(buffer.len());
         let (block, rest) = buffer.split_at_mut(length);
         match file.read(offset, block) {

@@ -18,7 +18,7 @@ pub(super) struct State {
     pub(super) snapshot: Option<SnapshotMetadata>,
     /// Last entry of the log. The earlier segments are needed until a snapshot covers it.
     pub(super) last_index: LogIndex,
-    /// Extents of the partition logs. Filled in only when a segment begins.
+    /// Bounds of the partition logs. Filled in only when a segment begins.
     pub(super) logs: Vec<LogBounds>,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   log-…3   log-…4.gap   log-…5   log-…6
-//!                │           └─ its state has the state of Raft, and the extent of each log
+//!                │           └─ its state has the state of Raft, and the bounds of each log
 //!                └─ XXH3-64 of the rest 8 │ a `Gap`: how much of each log in the earlier segments still counts
 //! ```
 //!

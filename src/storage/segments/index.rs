@@ -20,7 +20,7 @@ use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
 const BATCH_OVERHEAD_BYTES: u64 = 64;
-/// Maximum number of parts from which the size of a log is computed.
+/// Maximum number of extents from which the size of a log is computed.
 const SAMPLED_EXTENTS_MAX: usize = 256;
 
 /// Location of all parts of all logs, and the live bytes in each segment.
@@ -36,7 +36,7 @@ struct Log {
     start: Offset,
     end: Offset,
     high_watermark: Offset,
-    /// Parts of the log, in order and without gaps.
+    /// Extents of the log, in order and without gaps.
     extents: VecDeque<LogExtent>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct LogExtent {
     pub(super) end: Offset,
     pub(super) epoch: LeaderEpoch,
     pub(super) segment: u64,
-    /// Bytes that the part takes in the segment. Approximate if some of it was deleted.
+    /// Bytes that the extent takes in the segment. Approximate if some of it was deleted.
     bytes: u64,
 }
 
@@ -106,7 +106,7 @@ impl Log {
 }
 
 impl Index {
-    /// Gives a log this extent. The batches that it lacks are still to be found, where they were moved.
+    /// Sets the bounds of a log. The replay adds the missing extents when it reaches the records to which their batches were moved.
     pub(super) fn set_bounds(&mut self, LogBounds { partition, start, end, high_watermark }: LogBounds) {
         let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
         log.start = start;
@@ -117,11 +117,18 @@ impl Index {
 
     /// Returns whether the segments from `first_segment` on contain every record of every log.
     pub(super) fn is_complete_from(&self, first_segment: u64) -> bool {
-        let extend_coverage =
-            |covered_end: Offset, next: &LogExtent| (next.first <= covered_end).then_some(next.end);
-        let is_complete =
-            |log: &Log| log.extents.iter().try_fold(log.start, extend_coverage) == Some(log.end);
-        self.live.range(..first_segment).next().is_none() && self.logs.values().all(is_complete)
+        let is_complete = |log: &Log| {
+            let mut covered_end = log.start;
+            for extent in &log.extents {
+                if extent.first > covered_end {
+                    return false;
+                }
+                covered_end = extent.end;
+            }
+            covered_end == log.end
+        };
+        let needs_earlier_segment = self.live.range(..first_segment).next().is_some();
+        !needs_earlier_segment && self.logs.values().all(is_complete)
     }
 
     /// Returns whether the live data of each segment is the sum of its extents.
@@ -158,7 +165,7 @@ impl Index {
         entry.first == log_end && is_epoch_in_order
     }
 
-    /// Returns the extents of all logs.
+    /// Returns the bounds of all logs.
     pub(super) fn log_bounds(&self) -> Vec<LogBounds> {
         let bounds_of = |(partition, log): (&PartitionId, &Log)| LogBounds {
             partition: *partition,
@@ -169,7 +176,7 @@ impl Index {
         self.logs.iter().map(bounds_of).collect()
     }
 
-    /// Returns the parts of a log from the offset `from` on.
+    /// Returns the extents of a log from the offset `from` on.
     pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
         let extents = self.logs.get(&partition).map(|log| &log.extents);
         let position = extents.map_or(0, |extents| extents.partition_point(|extent| extent.end <= from));
@@ -177,15 +184,16 @@ impl Index {
         extents.into_iter().flatten().skip(position).copied()
     }
 
-    /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its parts.
+    /// Returns the bytes that a log takes in the segments. For a long log, they are estimated from a sample of its extents.
     pub(super) fn bytes_of(&self, partition: PartitionId) -> u64 {
         let Some(Log { extents, .. }) = self.logs.get(&partition) else { return 0 };
-        let sample = extents.iter().step_by(extents.len().div_ceil(SAMPLED_EXTENTS_MAX).max(1));
+        let sample_step = extents.len().div_ceil(SAMPLED_EXTENTS_MAX).max(1);
+        let sample = extents.iter().step_by(sample_step);
         let sample_count = to_u64(sample.len()).max(1);
         sample.map(|extent| extent.bytes).sum::<u64>() * to_u64(extents.len()) / sample_count
     }
 
-    /// Returns the parts of all logs.
+    /// Returns the extents of all logs.
     pub(super) fn all_extents(&self) -> impl Iterator<Item = (PartitionId, &LogExtent)> {
         self.logs.iter().flat_map(|(partition, log)| log.extents.iter().map(|extent| (*partition, extent)))
     }
@@ -217,18 +225,19 @@ impl Index {
         }
     }
 
-    /// Records that a batch was moved to another segment.
+    /// Records that a batch was moved to another segment. This splits its old extent into a prefix, the batch and a suffix.
     fn relocate(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         let from = entry.first.max(log.start);
         let position = log.extents.partition_point(|extent| extent.end <= from);
         let new_extent = LogExtent { first: from, ..LogExtent::of(entry) };
-        // At a start, the earlier place of the batch may be in a segment that was released.
+        // During a replay, the earlier place of the batch may be in a segment that was released.
         let has_old_extent = log.extents.get(position).is_some_and(|old_extent| old_extent.first <= from);
         let old_extent = if has_old_extent && let Some(old_extent) = log.extents.remove(position) {
             subtract_from_live_data(&mut self.live, &old_extent);
             old_extent
         } else {
+            // This makes the prefix and the suffix empty.
             new_extent
         };
         let prefix = old_extent.slice(old_extent.first, from);
@@ -314,7 +323,7 @@ impl Index {
 }
 
 impl Log {
-    /// Removes the parts before the start and after the end of the log.
+    /// Removes or shortens the extents that reach before the start or beyond the end of the log.
     fn drop_extents_outside_range(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
         let end = self.end;

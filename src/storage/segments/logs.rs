@@ -32,16 +32,17 @@ use crate::partition::replica::io::{Batch, Stamp};
 
 /// Partition of the change that holds a seal.
 const SEAL_PARTITION: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
-/// Length of an encoded number whose highest bit is set, in bytes.
+/// Length of a seal in bytes. It is that of an encoded `u64` whose highest bit is set.
 const SEAL_BYTES: usize = 9;
 
 /// Location of a payload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct PayloadLocation {
     pub(super) segment: u64,
+    /// Offset of the payload in the segment.
     pub(super) at: u64,
     pub(super) length: u32,
-    /// Known only to the [positions](super::positions) of a segment.
+    /// All zeros, unless the location comes from the [positions](super::positions) of a segment.
     pub(super) fingerprint: Fingerprint,
 }
 
@@ -68,7 +69,7 @@ impl PayloadLocation {
     }
 }
 
-/// Extent of a partition's log. The state at the beginning of each segment contains it.
+/// Bounds of a partition's log. The state at the beginning of each segment contains them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LogBounds {
     pub(super) partition: PartitionId,
@@ -97,11 +98,15 @@ enum LogOperation {
 /// A batch without its payload.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct BatchHeader {
+    /// Offset of its first record in the partition.
     first: Offset,
     epoch: LeaderEpoch,
+    /// Number of its records.
     count: u32,
+    /// Its producer and sequence number, if it has them.
     stamp: Option<Stamp>,
     time: WallSeconds,
+    /// Length of its payload, in bytes.
     length: u32,
 }
 
@@ -153,7 +158,7 @@ impl LogWrites {
         self.payloads.push(batch.records);
     }
 
-    /// Ends the changes with the space for a seal, if they have payloads. Returns whether they have.
+    /// Ends the changes with the space for a seal, unless they have no payloads. Returns whether it has added that space.
     pub(super) fn reserve_seal(&mut self) -> bool {
         if self.payloads.is_empty() {
             return false;
@@ -285,7 +290,7 @@ pub(super) fn replay(logs: &mut Logs<()>, change: &LocatedChange<'_>) {
     }
 }
 
-/// Makes logs of these extents. Their batches are added later.
+/// Creates logs with these bounds. Their batches are added later.
 pub(super) fn from_bounds(bounds: &[LogBounds]) -> Logs<()> {
     let mut logs = Logs::default();
     for LogBounds { partition, start, end, high_watermark } in bounds {

@@ -106,6 +106,7 @@ pub use self::sweep::Survey;
 const SHORT_RECORD_BYTES: usize = 4096;
 
 impl SegmentLog {
+    /// Writes a batch as one record, and makes it durable.
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
         self.append_with(batch, LogWrites::of(&batch.logs))
     }
@@ -134,12 +135,13 @@ impl SegmentLog {
         self.encode(&record);
         let payloads_start = self.buffer.len();
         log_writes.copy_payloads_to(&mut self.buffer);
-        let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
-        if !batch.entries.is_empty() && !is_compacted {
+        let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
+        if !batch.entries.is_empty() && !has_snapshot {
             self.check_margin()?;
         }
         let has_written_state = self.rotate_if_needed(log_writes.payloads().len())?;
         if has_seal {
+            // The seal covers the serial number, which a state record before this one has just changed if there is one.
             logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start], self.current.serial + 1);
         }
         if let Some(last_entry) = batch.entries.last() {
@@ -148,33 +150,16 @@ impl SegmentLog {
         let payloads_offset = self.current.end + to_u64(payloads_start);
         self.write_and_sync()?;
         self.is_last_batch_confirmed = false;
-        let segment_number = self.current.header.number;
-        let mut payloads = log_writes.payloads().iter();
-        for change in logs::locate(&log_writes.records, segment_number, payloads_offset) {
-            self.index.apply(&change);
-            if let Some((partition, entry)) = change.batch() {
-                self.position_cache.add_batch(
-                    partition,
-                    entry,
-                    payloads.next().expect("each batch has a payload"),
-                );
-            }
-        }
+        self.index_batches(&log_writes, payloads_offset);
         if let Record::Batch(change) = &record {
             self.state.apply(change);
         }
-        if is_compacted {
-            let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
-            lock(&self.snapshot_state).current = snapshot_position;
-            self.spares.record_segments_per_snapshot(segment_number - self.last_compaction_segment);
-            self.last_compaction_segment = segment_number;
-            if self.has_reported_full {
-                self.snapshots.remove_obsolete()?;
-            }
+        if has_snapshot {
+            self.on_snapshot_written()?;
         }
-        let may_have_dead_segment =
-            has_emptied_segment || is_compacted || logs::may_delete_batches(&log_writes.records);
-        if has_written_state || may_have_dead_segment {
+        let may_have_obsolete_segment =
+            has_emptied_segment || has_snapshot || logs::may_delete_batches(&log_writes.records);
+        if has_written_state || may_have_obsolete_segment {
             self.release_segments()?;
         }
         // Without partition logs, a checkpoint saves no time.
@@ -185,12 +170,39 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// Adds the changes that were just written to the index and the position cache. Their payloads begin at `payloads_offset`.
+    fn index_batches(&mut self, log_writes: &LogWrites, payloads_offset: u64) {
+        let mut payloads = log_writes.payloads().iter();
+        for change in logs::locate(&log_writes.records, self.current.header.number, payloads_offset) {
+            self.index.apply(&change);
+            if let Some((partition, entry)) = change.batch() {
+                let payload = payloads.next().expect("each batch has a payload");
+                self.position_cache.add_batch(partition, entry, payload);
+            }
+        }
+    }
+
+    /// Makes the snapshot that the last record names the current one.
+    fn on_snapshot_written(&mut self) -> io::Result<()> {
+        let segment_number = self.current.header.number;
+        let snapshot_position = self.state.snapshot.as_ref().map(|metadata| metadata.at);
+        lock(&self.snapshot_state).current = snapshot_position;
+        self.spares.record_segments_per_snapshot(segment_number - self.last_compaction_segment);
+        self.last_compaction_segment = segment_number;
+        if self.has_reported_full {
+            self.snapshots.remove_obsolete()?;
+        }
+        Ok(())
+    }
+
     /// Writes the record in the buffer, and makes it durable.
     ///
     /// A separate sync is what latency monitors and fault injectors look for. So it is merged with the write only where a
     /// system call matters: in a series of short records.
     fn write_and_sync(&mut self) -> io::Result<()> {
-        if self.is_last_batch_confirmed || self.buffer.len() > SHORT_RECORD_BYTES {
+        // The last batch is confirmed only when the store is idle, so this record then begins a new series.
+        let follows_idle_time = self.is_last_batch_confirmed;
+        if follows_idle_time || self.buffer.len() > SHORT_RECORD_BYTES {
             self.current.write_record(&mut self.buffer)?;
             self.current.file.sync()?;
             return Ok(());
@@ -208,6 +220,7 @@ impl SegmentLog {
         let lacks_state = self.current.lacks_state();
         let needed_bytes = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         let has_holes = self.scrub.has_holes(self.current.header.number);
+        // Whether to begin the next segment even if the record fits into this one.
         let must_rotate = if self.is_out_of_space {
             false
         } else if has_holes {
@@ -225,7 +238,8 @@ impl SegmentLog {
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
         let state_and_record_bytes = needed_bytes + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
         if lacks_state {
-            // Even if the batch goes to the next segment, because a start takes an empty segment before another one for damage.
+            // This segment needs a state even if the batch goes to the next one: recovery treats an empty segment as damage,
+            // unless it is the last.
             self.current.write_state(&mut self.buffer.clone())?;
         }
         if must_rotate || self.current.end + needed_bytes > self.current.length {
@@ -237,7 +251,7 @@ impl SegmentLog {
 
     /// Returns whether a record of `needed_bytes` bytes fits into the current segment, but only in place of its trailer.
     ///
-    /// A trailer is not worth more than a quarter of the segment.
+    /// A record of more than a quarter of the segment does not count, because the trailer is not worth that much unused space.
     fn displaces_trailer(&self, needed_bytes: u64, batch_count: usize) -> bool {
         let CurrentSegment { length, records_start, end, .. } = self.current;
         let positions = self.position_cache.get(self.current.header.number);
@@ -264,6 +278,7 @@ impl SegmentLog {
         self.current.file.sync()
     }
 
+    /// Replaces the content of the buffer with a record, whose header is left empty.
     fn encode(&mut self, record: &Record<'_>) {
         self.buffer.clear();
         self.buffer.resize(RECORD_HEADER_BYTES, 0);
@@ -364,6 +379,7 @@ impl Storage for SegmentLog {
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let outcome = self.read_batches(read);
+        // The outer error is a failure of the file system, and the inner one has the offsets of lost records.
         let has_failed = !matches!(outcome, Ok(Ok(_)));
         if has_failed && let Some(extent) = self.index.extents(read.partition, read.from).next() {
             self.scrub.mark_suspect(extent.segment);

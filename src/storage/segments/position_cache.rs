@@ -27,6 +27,7 @@ pub(super) struct PositionCache {
     sections: VecDeque<CachedSection>,
     /// Number of lookups so far.
     lookup_count: u64,
+    /// Limit of the memory that `segments` takes.
     bytes_max: usize,
 }
 
@@ -179,6 +180,7 @@ pub(super) fn scan_content(mut content: LoadedSegment, end: u64) -> BatchPositio
         positions.has_damage |= !decoded.damaged_payloads.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
+            // A length of 0 marks a placeholder.
             let length = if decoded.lacks_payload_of(entry) { 0 } else { entry.length };
             let payload = bytes.get(entry.records.range()).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);

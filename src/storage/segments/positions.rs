@@ -31,7 +31,9 @@ const PACKED_BYTES_MAX: usize = 52;
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
 pub(super) struct BatchPositions {
+    /// The blocks of each partition, in the order in which they were written.
     blocks: SortedMap<PartitionId, Vec<Block>>,
+    /// Approximate memory that the blocks take.
     bytes: usize,
     /// Upper bound on their size in a trailer, in bytes.
     trailer_bytes_max: usize,
@@ -62,8 +64,9 @@ struct PackedPosition {
     count: u32,
     stamp: Option<Stamp>,
     time: WallSeconds,
-    /// Length of the payload, and its offset in the segment.
+    /// Length of the payload in bytes, or 0 if it is lost.
     length: u32,
+    /// Offset of the payload in the segment.
     at: u64,
     fingerprint: Fingerprint,
 }
@@ -79,6 +82,7 @@ impl BatchPositions {
         let mut end = extent.end;
         for block in self.blocks_of(partition, extent).rev() {
             if from < block.first {
+                // This block was written later, so it replaces the earlier blocks from its first offset on.
                 end = end.min(block.first);
             } else if from < block.end {
                 return block.unpack(extent.segment, from, end);
@@ -118,8 +122,8 @@ impl BatchPositions {
         lost_ranges
     }
 
-    /// Returns the blocks that can belong to an extent. One of another epoch was truncated, even if the record that did so is
-    /// lost.
+    /// Returns the blocks that can belong to an extent. A block of another epoch was truncated, even if the record with that
+    /// truncation is lost.
     fn blocks_of(
         &self,
         partition: PartitionId,

@@ -22,7 +22,7 @@ use crate::partition::replica::io::Batch;
 
 /// Maximum number of other bytes between two payloads that are read together. Copying them costs less than a call.
 const GAP_BYTES_MAX: usize = 4096;
-/// Bytes by which such a gap may exceed the payload after it, which is enough for the headers of a record.
+/// The other bytes may not exceed the length of the next payload by more than this, which is enough for the headers of a record.
 const GAP_ALLOWANCE_BYTES: usize = 128;
 /// Maximum number of trailers that one read consults, because writes wait for it.
 const TRAILERS_PER_READ: usize = 16;
@@ -41,6 +41,7 @@ impl SegmentLog {
         let read = Read { from: read.from.max(extent.first), ..*read };
         let was_cached = self.position_cache.contains(extent.segment);
         let mut batches = self.read_intact(&read)?;
+        // Without a batch, the read has met damage. Dropping the cached positions causes a new scan below.
         if batches.is_empty() && was_cached {
             self.failed_read_count += 1;
             let is_damage_known = self.position_cache.has_damage(extent.segment);
@@ -87,7 +88,7 @@ impl SegmentLog {
         Ok(batches)
     }
 
-    /// Finds the batches of a read. Only the first segment is scanned for them, if that is necessary.
+    /// Finds the batches of a read, from cached positions or from trailers. Only the first batch is worth a scan of its segment.
     fn select_batches(&mut self, read: &Read) -> io::Result<Vec<Entry<PayloadLocation>>> {
         let mut selected = Vec::new();
         let mut from = read.from;

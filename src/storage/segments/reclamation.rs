@@ -10,6 +10,9 @@
 //! This work piggybacks on write batches, and proceeds in small steps while the store is idle. A batch with partition
 //! records that needs a new file waits for it if no file is free.
 //!
+//! Two kinds of space are held back for a full disk. The *reserve* consists of [spare files](super::spares) that partition
+//! records may not use. The *margin* is the end of the last segment, which Raft entries leave for the next start and its deletions.
+//!
 //! # The size of a data directory
 //!
 //! Besides the records that its topics retain, with about 64 bytes for each batch, a node's data directory holds at
@@ -40,16 +43,16 @@ use crate::partition::log::What;
 
 /// Number of segments of deleted data that are allowed before anything is moved.
 const SLACK_SEGMENTS: u64 = 2;
-/// Fraction of the live data, as a divisor, that may be wasted on a full disk in addition to one segment.
+/// On a full disk, the deleted data may take the size of the live data divided by this, plus one segment.
 ///
 /// The more data is deleted, the less has to be moved to free a segment.
 const WASTE_DIVISOR: u64 = 16;
 /// Maximum number of segments that are released at a time, because the next write batch waits for it.
 const RELEASES_PER_STEP: usize = 8;
-/// Fraction of the last segment on a full disk, as a divisor, that Raft entries leave for the next start and its deletions.
+/// The margin is the size of a segment divided by this.
 const MARGIN_DIVISOR: u64 = 16;
 
-/// Like [`MARGIN_DIVISOR`], while the node rations the margin.
+/// Like [`MARGIN_DIVISOR`], after the log has reported a full disk near its margin. The node then limits the entries itself.
 const RATIONED_MARGIN_DIVISOR: u64 = 1024;
 /// Upper bound on the size of the empty record that confirms a batch, in bytes.
 const CONFIRMATION_BYTES: u64 = 64;
@@ -61,7 +64,7 @@ const ITEM_OVERHEAD_BYTES_MAX: usize = 128;
 impl SegmentLog {
     /// Releases old segments that a snapshot replaces and that contain no live batch of a partition.
     ///
-    /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
+    /// If only batches of partitions keep the oldest segment in use, this may start to move them. Returns whether more
     /// segments can be released.
     pub(super) fn release_segments(&mut self) -> io::Result<bool> {
         let Some(snapshot) = &self.state.snapshot else { return Ok(false) };
@@ -109,7 +112,7 @@ impl SegmentLog {
         self.last_read_segment.take_if(|open_segment| open_segment.number == number);
     }
 
-    /// Returns how the segments are used whose entries are all replaced by a snapshot at `snapshot_index`.
+    /// Returns the usage of the oldest segments, up to the first one with an entry after `snapshot_index`.
     fn usage(&self, snapshot_index: u64) -> Usage {
         let mut last_segment = 0;
         let mut written_bytes = 0;
@@ -118,17 +121,20 @@ impl SegmentLog {
             last_segment = segment.number;
             written_bytes += segment.written_bytes;
         }
-        let pressure = match self.spares.count() {
-            0..RESERVED_FILES_MAX if self.is_out_of_space => Pressure::Severe,
-            _ if self.is_out_of_space => Pressure::High,
-            _ => Pressure::Low,
+        let is_reserve_in_use = self.spares.count() < RESERVED_FILES_MAX;
+        let pressure = if !self.is_out_of_space {
+            Pressure::Low
+        } else if is_reserve_in_use {
+            Pressure::Severe
+        } else {
+            Pressure::High
         };
         Usage { last_segment, written_bytes, segment_bytes: self.segment_bytes, pressure }
     }
 
     /// Makes sure that the records of a batch leave the reserve of files untouched.
     ///
-    /// If another program has taken the space since the node measured it, they may use one file of a complete reserve.
+    /// If another program has taken the space since the node measured it, the records may use one file of a complete reserve.
     pub(super) fn ensure_space_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
         let change_sizes = batch.logs.iter().map(|change| match &change.what {
             What::Append(batch) => batch.records.len() + ITEM_OVERHEAD_BYTES_MAX,
@@ -180,13 +186,16 @@ impl SegmentLog {
         if self.spares.count() == 0 {
             self.try_ensure_next_file()?;
         }
-        match self.spares.count() {
-            0 => Err(io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_ADVICE)),
-            _ => Ok(()),
+        // Even a file of the reserve will do for Raft entries.
+        if self.spares.count() == 0 {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, DISK_FULL_ADVICE));
         }
+        Ok(())
     }
 
-    /// Returns whether a segment is being emptied, and there is space to finish that. Until then, it only takes space.
+    /// Returns whether a segment is being emptied, and there is space to finish that.
+    ///
+    /// A move that cannot be finished would only take space, because the old segment is released at its end.
     pub(super) fn can_continue_moving(&self) -> bool {
         if self.mover.is_idle() {
             return false;
@@ -273,6 +282,7 @@ impl SegmentLog {
         tracing::warn!("{place} is full: this node accepts no records until there is room");
         self.has_reported_full = true;
         self.is_margin_rationed = is_near_margin;
+        // `recheck_space` needs the reserve and further files before it reports space again.
         let missing_files = to_u64(RESERVED_FILES_MAX + 2 - self.spares.count().min(RESERVED_FILES_MAX));
         let usage = Usage { pressure: Pressure::High, ..self.usage(INDEX_COVERING_ALL_ENTRIES) };
         Ok(Some(usage.bytes_until_wasteful(&self.index) + missing_files * self.segment_bytes))
@@ -282,12 +292,13 @@ impl SegmentLog {
     pub(super) fn reclaimable_bytes(&self) -> u64 {
         let usage = self.usage(self.state.snapshot_index());
         let live_bytes = self.index.live_bytes(usage.last_segment);
-        usage
-            .written_bytes
-            .saturating_sub(live_bytes.up_to_last + live_bytes.total / WASTE_DIVISOR + self.segment_bytes)
+        let allowed_waste = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
+        usage.written_bytes.saturating_sub(live_bytes.up_to_last + allowed_waste)
     }
 
     /// Returns the bytes that Raft entries may take, if they are to leave space for further starts and elections.
+    ///
+    /// Returns `None` if the file system does not report its free space.
     pub(super) fn space_for_entries(&self) -> Option<u64> {
         let free_segment_count = to_u64(self.spares.count()) + self.folder.free_bytes()? / self.segment_bytes;
         let free_bytes = free_segment_count
@@ -301,12 +312,13 @@ impl SegmentLog {
         Some(free_bytes.saturating_sub(reserved_bytes))
     }
 
-    /// Checks whether a disk that was full has space for several segments now, or else for the last snapshot that failed.
-    ///
-    /// If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
+    /// Checks whether there is space again: for several segments if the log has reported a full disk, and otherwise for the
+    /// last snapshot that failed.
     pub(super) fn recheck_space(&mut self) -> bool {
         let has_space = if self.has_reported_full {
+            // If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
             let extra_file_count = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            // An error counts as no space.
             self.try_ensure_spares(extra_file_count).unwrap_or(false)
         } else {
             let reserved_bytes = to_u64(RESERVED_FILES_MAX) * self.segment_bytes;
@@ -334,6 +346,7 @@ impl SegmentLog {
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
         // The current segment gets its state before any earlier one is released.
         if self.current.lacks_state() || self.can_continue_moving() {
+            // Any write adds a missing state and moves some batches, even an empty one.
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
@@ -344,10 +357,10 @@ impl SegmentLog {
         Ok(has_more)
     }
 
-    /// Writes an empty record behind the last batch, if there is space for it.
+    /// Writes an empty record after the last batch, if there is space for it.
     ///
     /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
-    /// return to the batch before. With a valid record behind it, the damage is found.
+    /// return to the batch before. With a valid record after it, the damage is found.
     pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
         let has_space = self.current.end + CONFIRMATION_BYTES <= self.current.length;
         if self.is_last_batch_confirmed || !has_space || self.can_continue_moving() {

@@ -71,7 +71,7 @@ pub(super) struct SegmentHeader {
 /// Reason why the header of a segment is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum HeaderError {
-    /// The header was not written completely.
+    /// The header is incomplete or damaged: it is too short, or its magic or its checksum is wrong.
     Torn,
     /// Another release wrote it, in this format.
     Format(u32),
@@ -86,6 +86,7 @@ pub(super) struct RecordHeader {
     pub(super) checksum: u32,
     /// Number of the record in the log. It counts from 1, across segments.
     pub(super) serial: u64,
+    /// The `checksum` of the previous record.
     pub(super) previous_checksum: u32,
     /// Checksum of the other fields, and of the record's location.
     header_checksum: u32,
@@ -200,6 +201,7 @@ impl SegmentHeader {
         body: &[u8],
     ) -> RecordHeader {
         let checksum = self.record_checksum(offset, serial, previous_checksum, body);
+        // The header checksum does not cover itself, so it can be computed with a placeholder.
         let header =
             RecordHeader { length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
         RecordHeader { header_checksum: self.header_checksum(offset, &header), ..header }
@@ -213,6 +215,7 @@ impl SegmentHeader {
         const POLYNOMIAL: u32 = 0x82F6_3B78;
         let observed_difference =
             header.checksum ^ self.record_checksum(offset, header.serial, header.previous_checksum, body);
+        // This starts with a single set bit in the register. Each round turns it into the difference that `bit` makes.
         let mut difference = 1_u32;
         for bit in (0..body.len() * 8).rev() {
             // One step of the CRC's shift register yields the difference that the next earlier bit makes.
@@ -280,7 +283,7 @@ impl RecordHeader {
     }
 }
 
-/// Finds the 32 bits of a number that a checksum covers, from the difference that they make to it.
+/// Finds out which of the low 32 bits of a number have flipped, from the change of a checksum that covers the number.
 ///
 /// A CRC is linear: each bit of its input always makes the same difference.
 struct CrcSolver {

@@ -1,12 +1,20 @@
 //! Recovery of a segment log at startup: finds its end, and detects missing data.
 //!
-//! [`recover`] takes four steps. Only the last one changes the log.
+//! [`recover`] takes four steps. Only the last one changes the log; the first one may save a [checkpoint].
 //!
 //! 1. Replay the segments, from the checkpoint if possible. Each must continue its predecessor, and no valid record may
 //!    follow the place at which the replay of a segment ends.
 //! 2. Check that no segment is missing that the log still needs.
 //! 3. Decide whether the node may start with the damaged payloads that the replay has passed.
 //! 4. Remove what a crash has left behind, and make the last segment durable. A new log gets its first segment.
+//!
+//! # Terms
+//!
+//! - A *record* is one write to a segment. It may contain Raft *entries*, and *batches* of partitions with their *payloads*.
+//! - A record *continues* another one if it has the next serial number, and names the checksum of the other one.
+//! - A record is *unconfirmed* if a payload in it is damaged, and no [seal](super::logs) confirms the rest of it.
+//! - A [*gap*](gap) is a small file that replaces a damaged segment, under the same number.
+//! - A segment is *released* when the log no longer needs it, and its file is recycled or removed.
 //!
 //! # Unsynced data
 //!
@@ -59,18 +67,23 @@ pub struct Progress {
 
 /// How much of a log is read.
 pub(super) enum Scope<'a> {
-    /// All segments. Each batch is listed, and any damage is an error.
+    /// All segments. The result lists each batch of a partition, and any damage is an error.
     Everything,
-    /// The segments after the checkpoint, with a report after each. Batches are summarized.
+    /// The segments after the checkpoint. The result has only a summary of each partition's batches.
+    ///
+    /// The callback receives the progress after each segment.
     SinceCheckpoint(&'a dyn Fn(Progress)),
 }
 
 /// Content of a directory with a segment log.
 pub(super) struct RecoveredLog {
+    /// Files for future segments.
     pub(super) spares: Spares,
+    /// The segment to which the next record is written.
     pub(super) current: CurrentSegment,
     /// Positions of the batches in the current segment.
     pub(super) positions: BatchPositions,
+    /// The state that the records of the log add up to.
     pub(super) replay: Replay,
     /// Number of corrections that were applied to the segments in memory.
     pub(super) corrected_bits: usize,
@@ -92,24 +105,28 @@ pub(super) fn recover(
     let spares = Spares::find(folder, &files.names).map_err(io_failure)?;
 
     // Step 1: replay the segments.
-    let mut replayed_log =
-        replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::Checkpoint)?;
-    let mut rejects_damage = matches!(scope, Scope::Everything);
-    // A request for a verification counts only if it has the log's last boot number, which only the replay has revealed.
-    if !rejects_damage && files.contains(&verification::name(replayed_log.replay.state.boot)) {
-        replayed_log = replay_log(folder, first_header.owner_hash, &files, scope, ReplayFrom::FirstSegment)?;
-        rejects_damage = true;
+    let owner_hash = first_header.owner_hash;
+    let reads_everything = matches!(scope, Scope::Everything);
+    let mut replayed_log = replay_log(folder, owner_hash, &files, scope, ReplayFrom::Checkpoint)?;
+    // The previous process may have requested a verification of the whole log. The file with that request is named after the
+    // last boot number in the log, which is known only now.
+    let last_boot = replayed_log.replay.state.boot;
+    let must_verify = !reads_everything && files.contains(&verification::name(last_boot));
+    if must_verify {
+        replayed_log = replay_log(folder, owner_hash, &files, scope, ReplayFrom::FirstSegment)?;
     }
     let ReplayedLog { mut replay, last_segment, corrected_bits } = replayed_log;
     mark_segments_replaced_by_gaps(&mut replay, &files);
 
-    // Step 2: check that nothing is missing. A damaged record is the more precise explanation.
+    // Step 2: check that nothing is missing.
     let damage = first_damage_error(&place, &replay);
     if lacks_needed_segment(&replay, &files, first_header.number) {
+        // If the replay has passed a damaged record, the error names that record, which is more precise.
         return Err(damage.unwrap_or_else(|| missing_segment_error(&place)));
     }
 
     // Step 3: reject or report damaged payloads.
+    let rejects_damage = reads_everything || must_verify;
     if let Some(error) = &damage {
         if rejects_damage {
             return Err(error.clone());
@@ -125,6 +142,7 @@ pub(super) fn recover(
         None => create_first_segment(folder, first_header, segment_bytes, &replay).map_err(io_failure)?,
     };
 
+    // The positions of its batches are needed only if some of these batches are not deleted.
     let positions = match last_segment {
         Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
             scan_content(last_segment.content, last_segment.info.end)
@@ -177,6 +195,7 @@ struct ReplayedLog {
     replay: Replay,
     /// `None` if the log has no segment.
     last_segment: Option<LastSegment>,
+    /// See [`RecoveredLog::corrected_bits`].
     corrected_bits: usize,
 }
 
@@ -184,7 +203,7 @@ struct ReplayedLog {
 struct LastSegment {
     content: LoadedSegment,
     info: SegmentInfo,
-    /// `None` if it has no record.
+    /// Offset at which its last record begins, or `None` if it has no record.
     last_record_offset: Option<u64>,
 }
 
@@ -197,14 +216,15 @@ fn replay_log(
     replay_from: ReplayFrom,
 ) -> Result<ReplayedLog, StorageError> {
     let mut reader = LogReader { folder, owner_hash, replay: Replay::default(), corrected_bits: 0 };
-    match scope {
-        // With a batch list, the replay records each batch instead of summaries.
-        Scope::Everything => reader.replay.all_batches = Some(Logs::default()),
-        Scope::SinceCheckpoint(_) if replay_from == ReplayFrom::Checkpoint => {
+    match (scope, replay_from) {
+        // The replay fills this list, instead of the summaries.
+        (Scope::Everything, _) => reader.replay.all_batches = Some(Logs::default()),
+        (Scope::SinceCheckpoint(_), ReplayFrom::Checkpoint) => {
             reader.resume_from_checkpoint(&files.segment_numbers)?
         }
-        Scope::SinceCheckpoint(_) => {}
+        (Scope::SinceCheckpoint(_), ReplayFrom::FirstSegment) => {}
     }
+    // So far, the replay has only the segments that the checkpoint covers. They are the first ones in the directory.
     let checkpointed_count = reader.replay.full_segments.len();
     let last_segment = reader.replay_segments(&files.segment_numbers[checkpointed_count..], scope)?;
     reader.check_gaps(last_segment.as_ref())?;
@@ -214,8 +234,10 @@ fn replay_log(
 /// Reads segments into a replay.
 struct LogReader<'a> {
     folder: &'a dyn AnyFolder,
+    /// Hash of this node and its cluster, which each segment must have in its header.
     owner_hash: u64,
     replay: Replay,
+    /// See [`RecoveredLog::corrected_bits`].
     corrected_bits: usize,
 }
 
@@ -231,6 +253,24 @@ enum EntryScan {
     ReplacedByGap,
 }
 
+impl EntryScan {
+    /// Returns whether some entries of the segment are unknown.
+    fn has_lost_entries(&self) -> bool {
+        match self {
+            EntryScan::Complete | EntryScan::CompleteWithDamage { .. } => false,
+            EntryScan::Incomplete { .. } | EntryScan::ReplacedByGap => true,
+        }
+    }
+
+    /// Returns the offset of the damage in the segment, if the scan has met any.
+    fn damage_offset(&self) -> Option<u64> {
+        match self {
+            EntryScan::Complete | EntryScan::ReplacedByGap => None,
+            EntryScan::CompleteWithDamage { offset } | EntryScan::Incomplete { offset } => Some(*offset),
+        }
+    }
+}
+
 /// How a segment follows the previous one.
 #[derive(Eq, PartialEq)]
 enum Continuation {
@@ -243,7 +283,7 @@ enum Continuation {
 impl LogReader<'_> {
     /// Starts the replay from the checkpoint, if there is one.
     ///
-    /// A checkpoint has no Raft entries, so those after its snapshot are read from the segments that it covers.
+    /// A checkpoint has no Raft entries. So the entries after the snapshot are read from the segments that the checkpoint covers.
     fn resume_from_checkpoint(&mut self, segment_numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner_hash, segment_numbers) else {
             return Ok(());
@@ -251,14 +291,14 @@ impl LogReader<'_> {
         let snapshot_index = replay.state.snapshot_index();
         for segment in replay.full_segments.iter().filter(|segment| segment.highest_index > snapshot_index) {
             let scan = self.read_raft_entries(segment, &mut replay.entries)?;
-            if let EntryScan::Incomplete { .. } | EntryScan::ReplacedByGap = scan {
-                // The entries are lost. That is harmless only if a later snapshot covers them, which step 2 checks.
+            if scan.has_lost_entries() {
+                // The loss is harmless only if a later snapshot covers these entries, which `lacks_needed_segment` checks.
                 replay.required_snapshot_index = replay.required_snapshot_index.max(segment.highest_index);
             }
-            if let EntryScan::CompleteWithDamage { offset } | EntryScan::Incomplete { offset } = scan {
-                replay
-                    .first_unconfirmed_record
-                    .get_or_insert(RecordLocation { segment: segment.number, offset });
+            if replay.first_unconfirmed_record.is_none()
+                && let Some(offset) = scan.damage_offset()
+            {
+                replay.first_unconfirmed_record = Some(RecordLocation { segment: segment.number, offset });
             }
         }
         // A record in a segment that was not read here may have truncated the Raft log.
@@ -267,7 +307,7 @@ impl LogReader<'_> {
         Ok(())
     }
 
-    /// Applies the records of a full segment to the Raft entries.
+    /// Applies the changes of the Raft log in a full segment to `entries`.
     fn read_raft_entries(
         &self,
         segment: &SegmentInfo,
@@ -291,12 +331,15 @@ impl LogReader<'_> {
             };
             match decoded.record {
                 Record::Batch(change) if decoded.is_confirmed => apply_to_raft_entries(entries, change),
+                // The changes of an unconfirmed record may be wrong, and the later ones build on them.
                 Record::Batch(change) if change.changes_entries() => {
                     return Ok(EntryScan::Incomplete { offset });
                 }
+                // This record is unconfirmed too, but the entries do not depend on it.
                 Record::Batch(_) => {
                     first_unconfirmed_offset.get_or_insert(offset);
                 }
+                // A state has no entries.
                 Record::State(_) => {}
             }
             offset += record_bytes(decoded.header.length);
@@ -307,7 +350,7 @@ impl LogReader<'_> {
         })
     }
 
-    /// Replays these segments and gaps. Returns the last one, unless that is a gap.
+    /// Replays these segments and gaps. Returns the last segment, or `None` if the list is empty or ends with a gap.
     fn replay_segments(
         &mut self,
         segment_numbers: &[u64],
@@ -321,7 +364,8 @@ impl LogReader<'_> {
             }
 
             let is_last = position + 1 == segment_numbers.len();
-            // In the last two segments, zeros in place of a lost sector could look like the end of the log.
+            // The log ends in the last segment, or in the one before if the last is unused. In these two, zeros in place of a
+            // bad block could look like the end of the log, so such a block is an error.
             let is_near_end = position + 2 >= segment_numbers.len();
             let mut content = if is_near_end || matches!(scope, Scope::Everything) {
                 self.load(number)?
@@ -332,18 +376,16 @@ impl LogReader<'_> {
             if let Some(previous) = last_segment.take() {
                 self.replay.full_segments.push_back(previous.info);
                 let continuation = self.check_continuation(&previous, &mut content, is_last)?;
-                // With a checkpoint, the next start need not read the segments before the last one.
-                let is_checkpoint_due = is_last && position >= to_usize(checkpoint::INTERVAL_SEGMENTS_MIN);
-                if continuation == Continuation::Continues
-                    && is_checkpoint_due
-                    && self.replay.is_worth_a_checkpoint()
-                {
-                    checkpoint::save(self.folder, &self.replay);
+                // The replay now covers all segments but the last, so this is the latest possible checkpoint.
+                if is_last && continuation == Continuation::Continues {
+                    let replayed_count = position;
+                    self.save_checkpoint_if_due(replayed_count);
                 }
             }
 
             let ReplayedSegment { info, last_record_offset } = self.replay_segment(&mut content)?;
-            // Only the last write can be torn. So a later record shows that the disk has lost synced data.
+            // The replay has stopped at `info.end`. A crash can tear only the last write, so a newer record beyond that offset
+            // shows that the disk has lost synced data.
             if has_later_record(&content, info.end, self.replay.serial) {
                 return Err(self.damage_error(number, info.end));
             }
@@ -357,6 +399,16 @@ impl LogReader<'_> {
         Ok(last_segment)
     }
 
+    /// Saves a checkpoint if this start has replayed enough segments, so that the next start need not read them.
+    fn save_checkpoint_if_due(&self, replayed_count: usize) {
+        if replayed_count >= to_usize(checkpoint::INTERVAL_SEGMENTS_MIN)
+            && self.replay.is_worth_a_checkpoint()
+        {
+            checkpoint::save(self.folder, &self.replay);
+        }
+    }
+
+    /// Replays a segment up to the first offset without a record that continues the log.
     fn replay_segment(&mut self, content: &mut LoadedSegment) -> Result<ReplayedSegment, StorageError> {
         let number = content.header.number;
         let read_successor = || Successor::after(self.folder, number, self.owner_hash);
@@ -369,27 +421,36 @@ impl LogReader<'_> {
         &self,
         previous: &LastSegment,
         next: &mut LoadedSegment,
-        is_last: bool,
+        is_next_the_last: bool,
     ) -> Result<Continuation, StorageError> {
         let SegmentInfo { number: previous_number, end: previous_end, .. } = previous.info;
+        let missing_record_error = || self.damage_error(previous_number, previous_end);
         let first_record = next.valid_record_header(SEGMENT_HEADER_BYTES);
         if next.header.number != previous_number + 1 {
-            return Err(self.damage_error(previous_number, previous_end));
+            return Err(missing_record_error());
         }
         if first_record.is_some_and(|header| self.replay.continues_with(header)) {
             return Ok(Continuation::Continues);
         }
 
-        // Only the last segment may be unused. A recycled file still has its old records, but their serial numbers are lower.
+        // The next segment does not continue the log, so it must be unused. Only the last segment can be.
+        if !is_next_the_last {
+            return Err(missing_record_error());
+        }
+        // Neither segment may have a record that is newer than the last replayed one. The old records of a recycled file do
+        // not count, because their serial numbers are lower.
         let last_serial = self.replay.serial;
-        let is_unused = is_last && !has_later_record(next, SEGMENT_HEADER_BYTES, last_serial);
-        if !is_unused || has_later_record(&previous.content, previous_end, last_serial) {
-            return Err(self.damage_error(previous_number, previous_end));
+        if has_later_record(next, SEGMENT_HEADER_BYTES, last_serial)
+            || has_later_record(&previous.content, previous_end, last_serial)
+        {
+            return Err(missing_record_error());
         }
         Ok(Continuation::Unused)
     }
 
-    /// Applies a gap. If a segment was replayed just before, it must end where the gap says.
+    /// Applies the gap with this number.
+    ///
+    /// If a segment was replayed just before, it must have the preceding number, and end at the offset that the gap has stored.
     fn apply_gap(
         &mut self,
         number: u64,
@@ -408,17 +469,18 @@ impl LogReader<'_> {
 
     /// Checks that the segment or gap with the next number follows each gap, and that a record follows the last gap.
     fn check_gaps(&self, last_segment: Option<&LastSegment>) -> Result<(), StorageError> {
+        // A gap makes the replay forget its last record. If it knows one again, a record with the state has followed.
+        let has_record_after_gaps = self.replay.knows_last_record();
         for (position, segment) in self.replay.full_segments.iter().enumerate() {
             if !segment.is_gap() {
                 continue;
             }
-            let successor_number = match self.replay.full_segments.get(position + 1) {
-                Some(next_segment) => Some(next_segment.number),
-                // A gap resets the last record. If one is known, the last segment has supplied it, and with it the state.
-                None if self.replay.knows_last_record() => {
-                    last_segment.map(|last_segment| last_segment.info.number)
-                }
-                None => None,
+            let successor_number = if let Some(next_segment) = self.replay.full_segments.get(position + 1) {
+                Some(next_segment.number)
+            } else if has_record_after_gaps && let Some(last_segment) = last_segment {
+                Some(last_segment.info.number)
+            } else {
+                None
             };
             if successor_number != Some(segment.number + 1) {
                 return Err(self.damage_error(segment.number + 1, SEGMENT_HEADER_BYTES));
@@ -427,6 +489,7 @@ impl LogReader<'_> {
         Ok(())
     }
 
+    /// Reads the gap with this number, or returns `None` if there is no such gap.
     fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
         Gap::load(self.folder, number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
@@ -444,6 +507,7 @@ impl LogReader<'_> {
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
 
+    /// Returns the error for a record that is missing or damaged at this offset of a segment.
     fn damage_error(&self, segment: u64, offset: u64) -> StorageError {
         damaged_record_error(&self.folder.place(), RecordLocation { segment, offset })
     }
@@ -458,7 +522,7 @@ fn mark_segments_replaced_by_gaps(replay: &mut Replay, files: &DirectoryListing)
     }
 }
 
-/// Describes the first damage in records of partitions that a replay has passed.
+/// Describes the damage that a replay has passed: its first unconfirmed record, or else the first lost batch of a partition.
 fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
     if let Some(location) = replay.first_unconfirmed_record {
         return Some(damaged_record_error(place, location));
@@ -470,18 +534,22 @@ fn first_damage_error(place: &str, replay: &Replay) -> Option<StorageError> {
 /// Returns whether the log refers to data that none of its segments has. A new log begins with `first_number`.
 fn lacks_needed_segment(replay: &Replay, files: &DirectoryListing, first_number: u64) -> bool {
     let oldest_number = files.segment_numbers.first().copied();
-    let lacks_all_records = match oldest_number {
-        // Earlier segments were released. That happens only after a later one has a record, so the replay must have read one.
+    let lacks_state = match oldest_number {
+        // A segment is released only after a later one has the state. So if the first segment is gone, the replay must have
+        // read a record.
         Some(oldest_number) => oldest_number > first_number && !replay.knows_last_record(),
+        // A directory without segments is a new log, unless it has other files of a log.
         None => files.has_traces_of_log(),
     };
+    // Raft entries that are gone must be covered by the snapshot.
     let lacks_entries = replay.state.snapshot_index() < replay.required_snapshot_index;
-    let lacks_batches = !replay.index.is_complete_from(oldest_number.unwrap_or_default());
+    // The remaining segments must have every batch of each partition's log, and a gap has no batches.
+    let lacks_batches = !replay.index.is_complete_from(oldest_number.unwrap_or(0));
     let expects_batches_in_gap = replay
         .full_segments
         .iter()
         .any(|segment| replay.index.is_in_use(segment.number) && files.has_gap(segment.number));
-    lacks_all_records || lacks_entries || lacks_batches || expects_batches_in_gap
+    lacks_state || lacks_entries || lacks_batches || expects_batches_in_gap
 }
 
 /// Removes requests for a verification, and quarantines the segments that a crash has left beside their gaps.
@@ -494,6 +562,7 @@ fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &R
         if segment.is_gap() && files.contains(&segment_name(segment.number)) {
             match gap::quarantine(folder, segment.number) {
                 Ok(()) => {}
+                // A reader on a read-only file system leaves all of these files in place.
                 Err(error) if is_read_only(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -502,7 +571,7 @@ fn remove_leftovers(folder: &dyn AnyFolder, files: &DirectoryListing, replay: &R
     Ok(())
 }
 
-/// Opens the last segment for further records, and makes what it has durable.
+/// Opens the last segment for further records, and makes its existing records durable.
 fn reopen_last_segment(
     folder: &dyn AnyFolder,
     last_segment: &LastSegment,
@@ -520,6 +589,7 @@ fn reopen_last_segment(
         file,
         header: last_segment.content.header,
         length,
+        // `written_bytes` counts the records after the state.
         records_start: end - written_bytes,
         end,
         serial: replay.serial,
@@ -528,10 +598,11 @@ fn reopen_last_segment(
     })
 }
 
-/// Repeats the last write to the segment, and syncs the file and all file names.
+/// Repeats the last write to the segment. Then syncs the file, its directory, and the ancestors of that directory.
 fn rewrite_and_sync(folder: &dyn AnyFolder, file: &mut File, last_segment: &LastSegment) -> io::Result<()> {
     // In a segment without a record, the last write was the header.
     let start = last_segment.last_record_offset.unwrap_or(SEGMENT_HEADER_OFFSET);
+    // `info.end` includes the padding of that write, which a truncated file may lack.
     let end = last_segment.info.end.min(last_segment.content.length());
     file.write(start, &last_segment.content.bytes[to_usize(start)..to_usize(end)])?;
     file.sync()?;
@@ -575,7 +646,7 @@ fn damaged_record_error(place: &str, location: RecordLocation) -> StorageError {
     StorageError::Damaged { place: place.to_owned(), record, reason }
 }
 
-/// Returns the error for records that the disk has lost.
+/// Returns the error for the records of a partition at these offsets, which the disk has lost.
 pub(super) fn lost_records_error(
     place: String,
     partition: PartitionId,

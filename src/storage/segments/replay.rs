@@ -5,9 +5,9 @@
 //! The [seal](super::logs) of a record with a damaged payload confirms the rest of it. The damaged batch stays in its log, and
 //! reading it fails until a repair has moved it.
 //!
-//! Records of earlier versions have no seal, so their state of Raft is unconfirmed, and is never used. The replay continues only
-//! if such a record has none, or if valid data supersedes it: a later hard state, the state at the beginning of the next
-//! segment, and for entries a snapshot.
+//! Records of earlier versions have no seal. If such a record is damaged, it is *unconfirmed*, and the Raft state in it is never
+//! used. The replay continues only if the record has no Raft state, or if valid data supersedes that state: a later hard state,
+//! the state at the beginning of the next segment, and for entries a snapshot.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -33,8 +33,11 @@ const UNKNOWN_SERIAL: u64 = 0;
 /// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Replay {
+    /// The durable state of the node, apart from entries and batches.
     pub(super) state: State,
+    /// The segments that contain each partition's log.
     pub(super) index: Index,
+    /// A summary of each partition's batches. It is not filled if `all_batches` is.
     pub(super) summaries: Summaries,
     /// The segments and gaps before the one that is being replayed, oldest first.
     pub(super) full_segments: VecDeque<SegmentInfo>,
@@ -49,10 +52,10 @@ pub(super) struct Replay {
     /// Entries after the snapshot.
     #[serde(skip)]
     pub(super) entries: Vec<Entry>,
-    /// All batches, if they are to be listed.
+    /// All batches of each partition, or `None` if the replay keeps only `summaries`.
     #[serde(skip)]
     pub(super) all_batches: Option<Logs<()>>,
-    /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
+    /// Offsets of partition records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
     lost: Ranges,
     /// The first damaged record without a seal that was passed.
@@ -76,7 +79,7 @@ pub(super) struct LostRecords {
 }
 
 /// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
-#[derive(Clone, Copy, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Default)]
 struct SkippedRaftState {
     has_hard_state: bool,
     has_entries: bool,
@@ -111,7 +114,7 @@ pub(super) struct ReplayedSegment {
 }
 
 impl Replay {
-    /// Returns whether the last record is known. It is not at the beginning, and after a gap.
+    /// Returns whether the last record is known. It is unknown before the first record, and after a gap.
     pub(super) fn knows_last_record(&self) -> bool {
         self.serial != UNKNOWN_SERIAL
     }
@@ -133,15 +136,7 @@ impl Replay {
         let mut highest_index = 0;
         let mut skipped = SkippedRaftState::default();
         loop {
-            // Nothing is known of the record before the first segment that still exists.
-            let is_next_in_log =
-                |header: &RecordHeader| !self.knows_last_record() || self.continues_with(*header);
-            let valid_header = content.valid_record_header(end).filter(is_next_in_log);
-            let decoded = match valid_header {
-                Some(header) => Some(content.decode(end, header)?),
-                None => self.decode_durable_damaged_record(content, end, &read_successor),
-            };
-            let Some(decoded) = decoded else { break };
+            let Some(decoded) = self.decode_next_record(content, end, &read_successor)? else { break };
             let header = decoded.header;
             let offset = end;
             last_record_offset = Some(offset);
@@ -154,6 +149,7 @@ impl Replay {
             }
             match &decoded.record {
                 Record::State(_) => records_start = end,
+                // Only the very first record of a log can do without a state before it.
                 Record::Batch(_) if !self.knows_last_record() && header.serial > 1 => {
                     return Err(SegmentError::Body(
                         "the records before its first record are missing".to_owned(),
@@ -163,6 +159,7 @@ impl Replay {
                     if let Some(last_entry) = change.entries.last() {
                         highest_index = highest_index.max(last_entry.at.index.value());
                     }
+                    // This hard state supersedes a skipped one.
                     if change.hard_state.is_some() {
                         skipped.has_hard_state = false;
                     }
@@ -170,7 +167,8 @@ impl Replay {
             }
             self.apply(decoded);
         }
-        if skipped != SkippedRaftState::default() {
+        let has_skipped_state = skipped.has_hard_state || skipped.has_entries || skipped.has_other_state;
+        if has_skipped_state {
             self.check_superseded(skipped, read_successor())?;
         }
         let number = content.header.number;
@@ -179,6 +177,22 @@ impl Replay {
             info: SegmentInfo { number, length, written_bytes: end - records_start, end, highest_index },
             last_record_offset,
         })
+    }
+
+    /// Returns the record at `offset` if it continues the log, or `None` if the replay of the segment ends there.
+    fn decode_next_record(
+        &self,
+        content: &mut LoadedSegment,
+        offset: u64,
+        read_successor: impl Fn() -> Option<Successor>,
+    ) -> Result<Option<DecodedRecord>, SegmentError> {
+        // If the last record is unknown, any valid record continues the log.
+        if let Some(header) = content.valid_record_header(offset)
+            && (!self.knows_last_record() || self.continues_with(header))
+        {
+            return Ok(Some(content.decode(offset, header)?));
+        }
+        Ok(self.decode_durable_damaged_record(content, offset, read_successor))
     }
 
     /// Passes a gap. The next segment supplies the state.
@@ -206,7 +220,7 @@ impl Replay {
         let RecordHeader { length, serial, checksum, .. } = decoded.header;
         let is_next_record =
             |header: RecordHeader| (header.serial, header.previous_checksum) == (serial + 1, checksum);
-        let proves_durability = |read_successor: Successor| match read_successor {
+        let proves_durability = |successor: Successor| match successor {
             Successor::Record(first_record) => is_next_record(first_record.header),
             Successor::Gap(gap) => offset < gap.previous_end,
         };
@@ -215,7 +229,7 @@ impl Replay {
         was_durable.then_some(decoded)
     }
 
-    /// Applies what a record with a damaged payload changes in partition logs, and notes what else it contains.
+    /// Applies what an unconfirmed record changes in partition logs, and adds its Raft state to `skipped`.
     fn apply_unconfirmed(
         &mut self,
         decoded: &DecodedRecord,
@@ -223,6 +237,7 @@ impl Replay {
     ) -> Result<(), SegmentError> {
         for change in decoded.changes() {
             match &change {
+                // The high watermarks of an unconfirmed record may be wrong.
                 LocatedChange::Changed(_, What::Committed(_)) => {}
                 LocatedChange::Appended(partition, entry)
                     if !self.index.is_continued_by(*partition, entry) =>
@@ -254,14 +269,15 @@ impl Replay {
         skipped: SkippedRaftState,
         successor: Option<Successor>,
     ) -> Result<(), SegmentError> {
-        let record = match successor {
+        let next_record = match successor {
+            // A snapshot covers the entries before a gap, and the segment after it has the state.
             Some(Successor::Gap(_)) => return Ok(()),
             Some(Successor::Record(first_record)) if self.continues_with(first_record.header) => {
                 Some(first_record.record)
             }
             Some(Successor::Record(_)) | None => None,
         };
-        let Some(Record::State(state)) = record else {
+        let Some(Record::State(state)) = next_record else {
             return Err(SegmentError::Body(
                 "a damaged record contains Raft state that is still needed".to_owned(),
             ));
@@ -272,6 +288,7 @@ impl Replay {
         Ok(())
     }
 
+    /// Applies a confirmed record.
     fn apply(&mut self, decoded: DecodedRecord) {
         for change in decoded.changes() {
             self.change_log(&change);
@@ -287,6 +304,7 @@ impl Replay {
         match decoded.record {
             Record::State(state) => {
                 if !self.knows_last_record() {
+                    // The records before this one are gone, so the snapshot must cover their entries.
                     self.required_snapshot_index = state.last_index.value();
                     for log in &state.logs {
                         self.set_log_bounds(*log);
@@ -295,6 +313,7 @@ impl Replay {
                 // A damaged record may have truncated the log.
                 self.entries
                     .truncate(self.entries.partition_point(|entry| entry.at.index <= state.last_index));
+                // From here on, the index has the bounds of the logs.
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
             Record::Batch(change) => {
@@ -310,7 +329,7 @@ impl Replay {
         self.checksum = decoded.header.checksum;
     }
 
-    /// Gives a log its extent after segments that were released.
+    /// Sets the bounds of a log from the state that follows released segments.
     fn set_log_bounds(&mut self, log: LogBounds) {
         let LogBounds { partition, start, end, high_watermark } = log;
         self.index.set_bounds(log);
@@ -354,7 +373,7 @@ impl Replay {
         self.entries.drain(..compacted_count);
     }
 
-    /// Returns whether this has summaries of partition logs. Without any, a checkpoint saves no time.
+    /// Returns whether the replay has summaries of partition logs. Without any, a checkpoint saves no time.
     pub(super) fn is_worth_a_checkpoint(&self) -> bool {
         self.all_batches.is_none() && self.index.partitions().next().is_some()
     }
@@ -377,15 +396,16 @@ impl Replay {
 
     /// Takes the logs, with all their batches or with summaries.
     pub(super) fn take_logs(&mut self) -> Logs<()> {
-        self.all_batches.take().unwrap_or_else(|| {
-            let logs = logs::from_bounds(&self.index.log_bounds());
-            let summaries = core::mem::take(&mut self.summaries);
-            let mut stored_logs: Vec<Stored> = logs.stored();
-            for log in stored_logs.iter_mut() {
-                summaries.fill(log);
-            }
-            logs.with_summaries(stored_logs)
-        })
+        if let Some(all_batches) = self.all_batches.take() {
+            return all_batches;
+        }
+        let logs = logs::from_bounds(&self.index.log_bounds());
+        let summaries = core::mem::take(&mut self.summaries);
+        let mut stored_logs: Vec<Stored> = logs.stored();
+        for log in &mut stored_logs {
+            summaries.fill(log);
+        }
+        logs.with_summaries(stored_logs)
     }
 }
 

@@ -26,16 +26,18 @@ use crate::storage::{Owner, Storage, StorageError};
 /// entries. It keeps about 100 bytes per batch in memory.
 pub struct Salvage<F> {
     folder: F,
-    /// Prefix of the names of the files.
+    /// Prefix of the names of the files, such as `damaged.1.`.
     prefix: String,
     state: State,
+    /// The Raft entries after the snapshot. Some may be missing.
     entries: Vec<Entry>,
     /// The batches of each partition, with gaps.
     logs: Logs<PayloadLocation>,
     /// The correct values of the bytes that are wrong in the files, by segment and offset.
     corrections: SortedMap<(u64, u64), u8>,
-    /// Serial number of the last valid record.
+    /// Serial number of the last valid record. `None` before the first one, and after a segment that a [`Gap`] replaces.
     serial: Option<u64>,
+    /// See [`Salvage::lost_writes`].
     lost_writes: u64,
 }
 
@@ -161,6 +163,7 @@ impl<F: Folder> Salvage<F> {
                 // The record that has truncated the log may be lost.
                 self.logs.change(partition, &What::Truncate(entry.first));
                 if is_lost {
+                    // The log grows without the batch, which leaves a gap.
                     let log = self.logs.get(partition);
                     let start = log.map(|log| log.start()).unwrap_or_default();
                     let high_watermark = log.map(|log| log.high_watermark()).unwrap_or_default();
@@ -171,7 +174,7 @@ impl<F: Folder> Salvage<F> {
             }
             LocatedChange::Moved(partition, entry) => {
                 if !is_lost && let Some(log) = self.logs.get_mut(partition) {
-                    // The records that have replaced the earlier batches at these offsets may be lost.
+                    // The log may still have obsolete batches at these offsets, if the record that replaced them is lost.
                     log.replace(entry);
                 }
             }

@@ -39,7 +39,7 @@ impl SegmentLog {
             None => self.advance_pass(&mut report),
         };
         let next_segment = number.and_then(|number| self.segment(number));
-        // A read may have found damage since the job has passed it.
+        // The background job may have verified the segment already. That does not count if a read has found damage in it.
         let is_intact = number.is_some_and(|number| {
             self.scrub_ahead.finds_intact(number) && !self.scrub.suspects_of_pass.contains(&number)
         });
@@ -58,7 +58,7 @@ impl SegmentLog {
             None => {}
         }
         if self.scrub.has_holes(self.current.header.number) {
-            // Any write begins a new segment now.
+            // Only a full segment can be replaced. Any write ends a segment with holes, even an empty one.
             if self.try_ensure_next_file()? {
                 self.append(&WriteBatch::default())?;
             }
@@ -95,6 +95,7 @@ impl SegmentLog {
         next_number
     }
 
+    /// Returns the next segment of the pass. Begins a new pass if the last one has ended.
     fn next_in_pass(&mut self) -> Option<u64> {
         if self.scrub.pending_segments.is_empty() && self.scrub.snapshot_check.is_none() {
             let last_number = self.current.header.number;

@@ -52,7 +52,7 @@ impl SnapshotFiles {
         SnapshotFiles { folder, snapshot_state, spares }
     }
 
-    /// Reads the snapshot at `position`, from the file whose name has this prefix.
+    /// Reads the snapshot at `position`. `prefix` precedes the name of its file, as it does after a quarantine.
     pub(super) fn load(
         &self,
         prefix: &str,
@@ -65,7 +65,7 @@ impl SnapshotFiles {
             record: name.clone(),
             reason: reason.to_owned(),
         };
-        let read = || -> io::Result<Option<Bytes>> {
+        let read_if_intact = || -> io::Result<Option<Bytes>> {
             let file = self.folder.open(&name)?;
             let mut bytes = BytesMut::zeroed(to_usize(file.length()?));
             file.read(0, &mut bytes)?;
@@ -74,7 +74,7 @@ impl SnapshotFiles {
             let is_intact = bytes == header(&state)[..];
             Ok(is_intact.then_some(state))
         };
-        match read() {
+        match read_if_intact() {
             Ok(Some(state)) => Ok(Snapshot { at: position, membership: membership.clone(), state }),
             Ok(None) => Err(damaged_error("its checksum or its length does not match")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_error("it is missing")),
@@ -94,7 +94,7 @@ impl SnapshotFiles {
         })
     }
 
-    /// Verifies the next chunk. Returns the rest of the work, unless the snapshot has been replaced since.
+    /// Verifies the next chunk. Returns `None` if the check has ended, or if another snapshot has become the current one.
     pub(super) fn continue_check(
         &self,
         mut check: SnapshotCheck,
@@ -110,6 +110,7 @@ impl SnapshotFiles {
             Err(error) if error.kind() != io::ErrorKind::NotFound && !is_bad_block(&error) => {
                 tracing::warn!(%error, "the scrub cannot read {name}");
             }
+            // The remaining errors are a missing file and a bad block.
             Ok(CheckOutcome::Damaged) | Err(_) => {
                 tracing::error!(
                     "{name} in {} is damaged, and will be replaced; check the disk",
@@ -151,7 +152,7 @@ impl SnapshotFiles {
         Ok(if is_intact { CheckOutcome::Intact } else { CheckOutcome::Damaged })
     }
 
-    /// Saves a snapshot if it was not saved before the batch that refers to it.
+    /// Saves the snapshot that a write batch refers to, unless this process has saved it already.
     ///
     /// A file of that name does not count if an earlier process has written it. That process may have had another state
     /// machine, and may have ended before the batch was durable.
@@ -180,6 +181,7 @@ impl SnapshotFiles {
         result
     }
 
+    /// Writes a snapshot. While the disk is full, it removes one spare file after the other, and tries again.
     fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let full_error = match self.write(snapshot) {
@@ -209,6 +211,7 @@ impl SnapshotFiles {
         file.write(0, &header(&snapshot.state))?;
         let mut offset = to_u64(SNAPSHOT_HEADER_BYTES);
         for (chunk_number, chunk) in snapshot.state.chunks(CHUNK_BYTES).enumerate() {
+            // Each chunk is synced before the next, so that the syncs of the log do not wait for the whole snapshot.
             if chunk_number > 0 {
                 file.sync()?;
             }
@@ -294,6 +297,6 @@ pub(super) struct SnapshotState {
     pub(super) current: Option<Position>,
     /// Position of the last snapshot that this process has saved.
     pub(super) saved: Option<Position>,
-    /// Length of the last snapshot, if it has failed and the disk has not been found to have space for it since.
+    /// Length of the last snapshot if its save has failed. It is reset when a save succeeds, or the disk has that much space.
     pub(super) failed_snapshot_bytes: Option<u64>,
 }

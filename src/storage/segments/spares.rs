@@ -16,8 +16,8 @@ pub(super) const FIRST_SEGMENT_NUMBER: u64 = 1;
 pub(super) const RESERVED_FILES_MAX: usize = 2;
 /// Minimum capacity of the pool of spare files. The files of released segments that exceed the capacity are removed.
 const POOL_CAPACITY_MIN: usize = 6;
-/// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
-/// bytes at most.
+/// A file that is written in the background is synced after this many bytes, so that the sync of a write batch never waits
+/// for more.
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
 /// Advice when there is no space for a snapshot or for Raft entries.
 pub(super) const DISK_FULL_ADVICE: &str =
@@ -66,15 +66,16 @@ struct Pool {
     files: Vec<Spare>,
     /// Number of segments that were begun between the last two snapshots.
     segments_per_snapshot: usize,
-    /// Name of the file that was taken last. The file has this name until it is that of a segment, so no other file may
-    /// be given the name.
+    /// Name of the file that was taken last, or an empty string. The file keeps this name until it is renamed to that of a
+    /// segment, so no other file may be given the name.
     last_taken_name: String,
 }
 
 impl Pool {
     /// Returns whether the log has enough files until the next snapshot releases some.
     ///
-    /// Besides the reserve, that is one for the next segment, and one since the number of segments varies.
+    /// It needs the files for the segments between two snapshots, the reserve, and two more: one for the next segment, and one
+    /// because the number of segments varies.
     fn is_full(&self) -> bool {
         self.files.len() >= POOL_CAPACITY_MIN.max(self.segments_per_snapshot + RESERVED_FILES_MAX + 2)
     }
@@ -126,7 +127,7 @@ impl Spares {
         if pool.is_full() {
             return folder.remove(temporary_name);
         }
-        // Each file of the pool, and the one that was taken last, can occupy one of these names.
+        // Each file of the pool, and the one that was taken last, can occupy one of these names. So one name is always free.
         let mut names = (0..pool.files.len() + 2)
             .map(|position| format!("spare-after-{current_segment:016x}-{position}"));
         let is_free = |name: &String| {
@@ -170,7 +171,7 @@ pub(super) struct Preallocator {
     folder: Box<dyn AnyFolder>,
     /// Closes when the running job has ended and has released the directory.
     job: Option<mpsc::Receiver<()>>,
-    /// Number of the last segment for which a job was started.
+    /// Number of the segment that was the current one at the last call of `start`, or 0 before the first call.
     segment: u64,
 }
 
@@ -274,7 +275,7 @@ pub(super) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
 }
 
-/// Prefix of the names of the files that are in use, as opposed to `damaged.<n>.` for quarantined ones.
+/// The empty prefix of the names of the files that are in use, as opposed to `damaged.<n>.` for quarantined ones.
 pub(super) const LIVE_FILE_PREFIX: &str = "";
 
 /// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.

@@ -41,6 +41,7 @@ pub struct Survey {
 struct ScannedSegment {
     bytes: Bytes,
     positions: BatchPositions,
+    /// The first damage outside of payloads, if there is any.
     damage: Option<StorageError>,
 }
 
@@ -86,6 +87,7 @@ impl SegmentLog {
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
     pub(super) fn sweep(&self, visit: Visit<'_>) -> Result<(), StorageError> {
         let next_extent = |partition, from| self.index.extents(partition, from).next();
+        // The next extent of each log that is not finished, by the segment that contains it.
         let mut extents_by_segment = SortedMap::<u64, Vec<(PartitionId, LogExtent)>>::new();
         for partition in self.index.partitions() {
             if let Some(first_extent) = next_extent(partition, Offset::default()) {
@@ -93,7 +95,7 @@ impl SegmentLog {
             }
         }
         let mut segment_number = 0;
-        // Continues with the next segment that is awaited, and wraps around to the lowest one.
+        // Continues with the next segment that has such an extent, and wraps around to the lowest one.
         while let Some((number, _)) =
             extents_by_segment.range(segment_number..).next().or_else(|| extents_by_segment.first_key_value())
         {
@@ -160,7 +162,7 @@ impl SegmentLog {
 }
 
 impl ScannedSegment {
-    /// Passes the batches of an extent to `visit`. Returns whether it wants more.
+    /// Passes the batches of an extent to `visit`, with placeholders for lost ones. Returns whether `visit` wants more.
     fn read(&self, partition: PartitionId, extent: &LogExtent, visit: Visit<'_>) -> bool {
         let mut from = extent.first;
         while from < extent.end {

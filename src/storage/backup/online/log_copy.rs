@@ -60,7 +60,7 @@ pub(crate) trait Copier: Cluster {
     fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>>;
 }
 
-/// A copy after a step, with its changes.
+/// A copy after a step, with the changes that the step adds to the log in the backup.
 pub(crate) type StepResult = (LogCopy, Result<Vec<What>, CopyError>);
 
 /// The result of a read.
@@ -75,14 +75,15 @@ enum ReadOutcome {
 /// The progress of a copy.
 pub(crate) struct LogCopy {
     pub(super) partition: PartitionId,
-    /// Offsets that are still to be copied, once the leader was asked.
+    /// Offsets that are still to be copied, or `None` until the leader has reported the offsets of its log.
     remaining: Option<Range<Offset>>,
-    /// The leader epoch in which the copy is known to match the log.
+    /// The leader epoch in which the copy is known to match the log. `None` makes the next step compare them.
     verified_epoch: Option<LeaderEpoch>,
-    /// Leader epoch of the last batch.
+    /// Leader epoch of the last copied batch, or `None` if there is no batch to continue from.
     last_batch_epoch: Option<LeaderEpoch>,
-    /// Time of the last batch.
+    /// The latest time among the copied batches.
     pub(super) last_batch_time: WallSeconds,
+    /// Number of steps so far, including failed ones.
     pub(super) step_count: u64,
     /// Offsets of damaged records. Batches without records stand for them.
     pub(super) damaged_ranges: Vec<Range<Offset>>,
@@ -125,6 +126,7 @@ impl LogCopy {
             Some(remaining) if self.verified_epoch == Some(client.replicas.epoch) => remaining.clone(),
             _ => return self.align_with_leader(client).await,
         };
+        // The leader may have begun to report an end.
         if remaining.end == UNKNOWN_END && client.leader_offsets().await?.is_some() {
             return self.align_with_leader(client).await;
         }
@@ -139,7 +141,9 @@ impl LogCopy {
         batches.retain(|batch| batch.first < remaining.end);
         let first_offset = batches.first().ok_or(CopyError::OtherRecords)?.first;
         let last_batch = batches.last().ok_or(CopyError::OtherRecords)?;
-        if first_offset < remaining.start && self.last_batch_epoch.is_some() {
+        let has_copied_batches = self.last_batch_epoch.is_some();
+        if first_offset < remaining.start && has_copied_batches {
+            // The batch overlaps records that were skipped as damaged, so the next step starts over.
             self.last_batch_epoch = None;
             self.verified_epoch = None;
             return Err(CopyError::Repaired);
@@ -150,6 +154,7 @@ impl LogCopy {
         self.last_batch_time = self.last_batch_time.max(last_batch.time);
         // The first batch of a log may be partly trimmed.
         let is_trimmed = first_offset < remaining.start;
+        // The three further changes are the restart, the trim and the high watermark.
         let mut changes = Vec::with_capacity(batches.len() + 3);
         if is_trimmed {
             changes.push(What::Restart(first_offset));
@@ -211,16 +216,19 @@ impl LogCopy {
         client: &ReplicaClient<'_>,
         remaining: Range<Offset>,
     ) -> Result<Batch, CopyError> {
-        let failing_for =
-            self.failing_since.map(|since| client.cluster.now().saturating_since(since)).unwrap_or_default();
-        if self.damaged_ranges.is_empty()
-            && failing_for < REPAIR_WAIT.min(client.cluster.request_timeout() / 2)
-        {
+        let failing_for = match self.failing_since {
+            Some(failing_since) => client.cluster.now().saturating_since(failing_since),
+            None => Duration::ZERO,
+        };
+        // At the first damage in a log, the step fails and is retried for a while, so that the nodes can repair it.
+        let is_first_damage = self.damaged_ranges.is_empty();
+        if is_first_damage && failing_for < REPAIR_WAIT.min(client.cluster.request_timeout() / 2) {
             return Err(CopyError::Damaged);
         }
         let mut damage_end = remaining.start.next();
         let probe_limit = remaining.end.min(remaining.start.plus(PROBES_MAX));
-        // The epochs of a log never decrease, and the batches beyond the limit may have any epoch.
+        // The epochs of a log must never decrease. So the placeholder gets the epoch of the batch before it, or else of the
+        // batch after it. If neither is known and batches may follow beyond `probe_limit`, only the lowest epoch is safe.
         let mut epoch = if probe_limit < remaining.end { FIRST_EPOCH } else { client.replicas.epoch };
         while damage_end < probe_limit {
             match client.read(damage_end, SINGLE_BATCH_BYTES).await? {
@@ -244,7 +252,7 @@ impl LogCopy {
 }
 
 impl ReplicaClient<'_> {
-    /// Returns the offsets of the leader's log, including records that are not committed yet, unless a new leader reports none.
+    /// Returns the offsets of the leader's log, including uncommitted records. Returns `None` if a new leader reports none yet.
     async fn leader_offsets(&self) -> Result<Option<Range<Offset>>, CopyError> {
         match self.request(&self.replicas.leader, PartitionRequest::Offsets).await? {
             Ok(Answer::Offsets { start, end, .. }) => Ok(Some(start..end)),
@@ -307,6 +315,7 @@ impl ReplicaClient<'_> {
         }
     }
 
+    /// Sends a request to one replica. The inner result is the answer of the partition, and the outer error any other failure.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     async fn request(
         &self,

@@ -51,6 +51,7 @@ struct RecordCopier<'a> {
     client: &'a dyn Copier,
     on_gap: OnGap,
     metadata: Metadata,
+    /// Size of one read.
     read_bytes: u32,
     /// Copies that can continue.
     ready_copies: SortedMap<Priority, LogCopy>,
@@ -61,7 +62,7 @@ struct RecordCopier<'a> {
     gaps: Vec<Gap>,
 }
 
-/// Copies the topics that a log with this last index can have created.
+/// Copies the records of the topics that were created up to `last_index`, the last Raft entry in the backup.
 pub(super) async fn copy(
     client: &dyn Copier,
     last_index: LogIndex,
@@ -99,6 +100,7 @@ pub(super) async fn copy(
     for partition in deleted_partitions {
         output.writer.write_change(Change { partition, what: What::Remove })?;
     }
+    // A gap without a first offset covers its whole log.
     let missing_partition_count = gaps.iter().filter(|gap| gap.first.is_none()).count();
     let partition_count = kept_partitions.len() - missing_partition_count;
     Ok(CopiedRecords { topics, partition_count, gaps })
@@ -113,6 +115,7 @@ impl RecordCopier<'_> {
             {
                 self.begin_step(copy)?;
             }
+            // The stalled copies are retried with new metadata when a refresh is due, or nothing else is left to wait for.
             if !self.stalled_copies.is_empty()
                 && (self.running_steps.is_empty() || next_refresh_at <= self.client.now())
             {

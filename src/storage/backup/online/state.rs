@@ -27,7 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct Export<'a> {
     client: &'a dyn Cluster,
     address: PeerName,
+    /// Random number by which the requests name this export.
     key: u64,
+    /// The Raft state of that node when the export began.
     pub(super) source: Source,
 }
 
@@ -40,6 +42,7 @@ impl Export<'_> {
         let key = client.random_key();
         let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes: index_min }));
         let mut call = Call::new(&request, client.now() + client.request_timeout());
+        // The last node that was too old to support backups.
         let mut outdated_address = None;
         let error = loop {
             let next_address = call.begin(client.now(), &mut client.nodes());
@@ -142,7 +145,9 @@ impl Export<'_> {
         }
     }
 
+    /// Requests one fragment, with retries. The error is the reason for the last failure.
     async fn read_fragment(&self, fragment_number: u64) -> Result<Reply, String> {
+        // The first failure sets the deadline.
         let mut deadline = None;
         loop {
             let request = NodeRequest::Export(self.key, ExportRequest::Read(fragment_number)).into();
