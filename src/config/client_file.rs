@@ -62,7 +62,7 @@ impl ClientFile {
         let mut addresses = Vec::new();
         let mut lineage = None;
         for (line_number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
-            // The line is not quoted, because the file has a key.
+            // Messages give only the number of a line, not its text, because the file contains a private key.
             let label = line.split_once(':').map(|(label, _)| label.trim());
             let has_label = label.is_some_and(|label| label.starts_with(char::is_alphanumeric));
             let is_label_known =

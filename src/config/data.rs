@@ -71,7 +71,11 @@ impl NodeFile {
         if check_restored(&folder).is_ok() && has_unused_store(&folder) {
             return DataState::Empty;
         }
-        let store = check_restored(&folder).and_then(|()| SegmentStorage::resume(folder, &owner, 0, |_| {}));
+        // A read-only store writes no segment, so it needs no salt.
+        let salt = 0;
+        let ignore_progress = |_| {};
+        let store = check_restored(&folder)
+            .and_then(|()| SegmentStorage::resume(folder, &owner, salt, ignore_progress));
         match store.and_then(|mut store| store.recover()) {
             Ok(durable) => state_of(&durable),
             Err(error) if error.needs_correction() => DataState::Unusable(error.to_string()),

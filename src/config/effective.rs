@@ -60,7 +60,7 @@ impl Settings {
         self.effective_with(&StartOptions::default())
     }
 
-    /// Does the same, and includes the options that a file can set.
+    /// Like [`effective`](Self::effective), but also includes the `options` that a file can set.
     pub(super) fn effective_with(&self, options: &StartOptions) -> String {
         let mut yaml = YamlWriter::default();
         yaml.section("cluster", |yaml| {
@@ -69,8 +69,8 @@ impl Settings {
                 yaml.quoted("name", name.as_str());
             }
             yaml.quoted("bind_address", &self.bind_address.to_string());
-            if let Some(name) = &self.advertise_address {
-                yaml.quoted("advertise_address", name.as_str());
+            if let Some(address) = &self.advertise_address {
+                yaml.quoted("advertise_address", address.as_str());
             }
             if let Some(path) = &self.data_dir {
                 yaml.quoted("data_dir", &path.to_string_lossy());

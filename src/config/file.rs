@@ -45,7 +45,9 @@ const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
 /// Exit code for an error in the configuration, from `sysexits.h`.
 const EX_CONFIG: u8 = 78;
 
-/// Most virtual nodes with which a ring holds 64 nodes. A cluster would keep a larger number, and never have a ring.
+/// Maximum number of virtual nodes with which a hash ring still holds 64 nodes.
+///
+/// A larger number is ignored, because a cluster would store it permanently and never be able to build its ring.
 pub(super) const VIRTUAL_NODES_MAX: u32 = 1 << 14;
 
 /// The parsed and validated configuration file of a node.
@@ -78,6 +80,7 @@ pub struct NodeFile {
     pub priority: u8,
     /// Path of the operator's certificate and key, without `.pem` and `.key`. They need not exist.
     pub operator: PathBuf,
+    /// Warnings about keys of the file that do not have the effect that they suggest.
     pub(super) key_warnings: Vec<String>,
     pub(super) applied_defaults: AppliedDefaults,
     /// Whether the file says that `init`, `join` or `restore` has set the node up.
@@ -108,7 +111,7 @@ pub enum NodeFileError {
     /// The node was set up by `init` or `join`, but its data directory is empty or missing.
     #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token, or `restore` a backup", .0.display())]
     DataLost(PathBuf),
-    /// The node listens on a wildcard, and cannot tell at which address its peers reach it. That can pass, as while a host boots.
+    /// The node listens on a wildcard, and cannot tell at which address its peers reach it. That can be temporary, as while a host boots.
     #[error("cluster.advertise_address: missing, and {0}: specify the host:port that peers connect to")]
     NoOwnAddress(String),
     /// The certificates cannot be read.
@@ -202,7 +205,7 @@ impl NodeFile {
             Parsed::read(&text, path.parent().unwrap_or(Path::new(".")))
                 .map_err(|error| file_error(&error))?;
         let applied_defaults = settings.apply_defaults(path);
-        // With peers, a wildcard would be an error.
+        // `runnable` rejects a wildcard address if there are peers, so they are withheld until the address is derived below.
         let withheld_peers = if applied_defaults.address_derivation.is_some() {
             Some(core::mem::take(&mut settings.peers))
         } else {
@@ -293,7 +296,8 @@ impl NodeFile {
             },
             RENEWAL_INTERVAL,
         );
-        let mut node = RaftNode::launch(settings, operator, None, embedded)?;
+        let temp_dir = None;
+        let mut node = RaftNode::launch(settings, operator, temp_dir, embedded)?;
         if let Some((address, endpoint)) = endpoint {
             let shutdown = endpoint
                 .serve(node.handle().clone())
@@ -350,7 +354,9 @@ impl NodeFile {
         for warning in self.warnings_of_file() {
             tracing::warn!("{warning}");
         }
-        if has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store) && !self.is_new_joiner() {
+        let is_data_dir_empty = has_store(&self.runnable.data_dir).is_ok_and(|has_store| !has_store);
+        // A node that `join` has just set up keeps the lineage, so that it enters no other cluster.
+        if is_data_dir_empty && !self.is_new_joiner() {
             self.forget_lineage();
         }
         let first_token_request = fs::read(self.path.with_file_name(FIRST_TOKEN_FILE)).ok();
@@ -414,13 +420,14 @@ async fn sign_joins(client: Client, authority_dir: PathBuf) {
                 Err(error @ (TokenError::Credentials(_) | TokenError::OtherAuthority(_))) => {
                     Some(error.to_string())
                 }
-                // After any other failure, the joining node reports what it is waiting for.
-                signed_nodes => {
-                    for node in signed_nodes.unwrap_or_default() {
+                Ok(signed_nodes) => {
+                    for node in signed_nodes {
                         tracing::info!("signed the certificate of node {node}");
                     }
                     None
                 }
+                // After any other failure, the joining node reports what it is waiting for.
+                Err(_) => None,
             },
             Ok(None) => None,
             Err(error) => Some(error.to_string()),
@@ -431,7 +438,9 @@ async fn sign_joins(client: Client, authority_dir: PathBuf) {
             tracing::error!("cannot sign the certificates of joining nodes: {error}");
         }
         last_logged_error = error;
-        if !matches!(read_result, Ok(Some(_))) {
+        // Without a usable CA, the directory is checked less often.
+        let has_authority = matches!(read_result, Ok(Some(_)));
+        if !has_authority {
             sleep(RENEWAL_INTERVAL).await;
         }
         sleep(SIGNING_INTERVAL).await;
@@ -470,6 +479,7 @@ async fn remember_lineage(lineage: oneshot::Receiver<Lineage>, file: NodeFile) {
     }
 }
 
+/// Sends the request that `init` has stored at `token_path` until it succeeds, and then deletes that file.
 async fn register_first_token(handle: Handle, request: Request, token_path: PathBuf) {
     while let Some(reply) = handle.request(Caller::Operator, request.clone()).await {
         let response = reply.node_answer();

@@ -24,8 +24,8 @@ use crate::driver::{Folder as _, Owner, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::protocol::request::NodeRequest;
 use crate::quic::{
-    Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings, Visibility,
-    read_without_keys, write_file,
+    Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, Visibility, read_without_keys,
+    write_file,
 };
 use crate::storage::backup::check_restored;
 
@@ -59,8 +59,10 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct NodeFolder {
     path: PathBuf,
+    /// Rack of the node that is set up here. With `None`, a node keeps the rack of the one that it replaces.
     pub(super) rack: Option<String>,
     pub(super) is_learner: bool,
+    /// Whether `found` accepts a CA that has bootstrapped a cluster before.
     reuses_authority: bool,
 }
 
@@ -118,7 +120,7 @@ impl NodeFolder {
         if !path.join(MARKER_FILE).exists() {
             let reserved_names =
                 [CONFIG_FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
-            // An empty data directory may be a mount point.
+            // An empty data directory is accepted, because it may be a mount point. `has_store` fails for a file, which counts as in use.
             let is_in_use =
                 |name: &&str| path.join(name).exists() && has_store(&path.join(name)).unwrap_or(true);
             if let Some(name) = reserved_names.into_iter().find(is_in_use) {
@@ -176,6 +178,7 @@ impl NodeFolder {
         Ok(state)
     }
 
+    /// Returns the state of this directory, and that of its data directory.
     pub(super) fn inspect(&self) -> Result<(FolderState, DataState), FolderError> {
         if !self.file().exists() {
             return Ok((FolderState::Empty, DataState::Empty));
@@ -185,7 +188,7 @@ impl NodeFolder {
         if file.has_lost_its_data() {
             return Ok((FolderState::DataLost(node), DataState::Empty));
         }
-        // A join that was interrupted while it set this data aside has not touched the certificates yet.
+        // The certificates exist even after an interrupted join, which replaces them only after it has moved the old data.
         let credentials = file.runnable.tls.files().read().map_err(|error| {
             self.occupied(format!(
                 "holds node {node}, but not its certificate and key ({error}): put them back, or use an empty directory \
@@ -226,12 +229,13 @@ impl NodeFolder {
             self.create_authority(cluster)?;
         }
         let authority = Authority::read(&authority_dir)?;
-        let shared_settings =
-            SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-        let config_text = template::render(node, address, &[], &shared_settings, options);
+        let no_peers = &[];
+        let is_learner = false;
+        let config_text =
+            template::render(node, address, no_peers, &template::initial_shared_settings(), options);
         let config_text = template::apply_settings(
             &config_text,
-            &template::placement_settings(self.rack.as_deref(), false),
+            &template::placement_settings(self.rack.as_deref(), is_learner),
         )
         .ok_or_else(|| {
             FolderError::Invalid(
@@ -239,7 +243,10 @@ impl NodeFolder {
             )
         })?;
         if !self.file().exists() {
-            self.keep_former_files("", None).map_err(|error| self.io_error(error))?;
+            // The new key does not exist yet, and the ID of a former node is unknown without its file.
+            let new_key = "";
+            let former_node = None;
+            self.keep_former_files(new_key, former_node).map_err(|error| self.io_error(error))?;
         }
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
@@ -248,10 +255,12 @@ impl NodeFolder {
         }
         let write_token_and_ca = || {
             let token = JoinToken::generate(cluster.clone(), authority.hash())?;
-            let key = token.public_key();
-            let authority = token.authority;
-            let create_token =
-                Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
+            let create_token = Change::Create {
+                key: token.public_key(),
+                authority: token.authority,
+                uses: FIRST_TOKEN_USES,
+                lifetime: FIRST_TOKEN_LIFETIME,
+            };
             self.write(
                 FIRST_TOKEN_FILE,
                 NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode(),
@@ -275,12 +284,14 @@ impl NodeFolder {
         let has_been_member = fs::read(self.path.join(MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
         let is_configured = self.file().exists() && !is_repeated_init;
+        // A data directory that cannot be read counts as used.
         let has_used_store = || has_store(data_dir).unwrap_or(true) && !holds_unused_store(data_dir);
         if is_configured || has_used_store() {
             return Err(self.occupied(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
         }
+        // A CA that is missing or unreadable counts as unused.
         let certificate = fs::read(self.path.join(AUTHORITY_DIR).join("ca.pem")).unwrap_or_default();
         let is_ca_used = FOUNDED.is_in(&super::text::decode(&certificate).unwrap_or_default());
         if is_ca_used && !is_repeated_init && !self.reuses_authority {
@@ -309,7 +320,7 @@ impl NodeFolder {
                 "has {AUTHORITY_DIR}/ca.key, but no ca.pem next to it: add it, or move the key away"
             )));
         }
-        // Any other certificate is what an interrupted `init` has left.
+        // A certificate that is neither linked nor foreign was left by an interrupted `init`, and may be overwritten.
         if authority_dir.join("ca.pem").is_symlink() || Authority::is_foreign(&authority_dir.join("ca.pem")) {
             return Err(self.occupied(format!(
                 "has {AUTHORITY_DIR}/ca.pem, but no ca.key next to it: add it, or move the certificate away"
@@ -370,6 +381,7 @@ impl NodeFolder {
         lock.sync().and_then(|()| lock.sync_name())
     }
 
+    /// Writes a file in this directory. Only the owner can read a private key.
     pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
         let visibility = if name.ends_with(".key") { Visibility::Owner } else { Visibility::Everyone };
         write_file(&self.path.join(name), content.as_ref(), visibility)

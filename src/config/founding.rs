@@ -78,7 +78,9 @@ impl NodeFile {
         [ENROLLED.warning_for(&self.path), FOUNDED.warning_for(&ca_path)].into_iter().flatten().collect()
     }
 
-    /// Writes the founding record for the `init` of an earlier release, and moves it to another `data_dir`.
+    /// Gives the empty data directory of a new first node its founding record, in two cases.
+    ///
+    /// Either the `init` of an earlier release wrote none, or `data_dir` was changed after `init` and the record has to move.
     pub(super) fn ensure_founding_record(&self, cluster: &ClusterName) -> Result<(), StorageError> {
         let data_dir = &self.runnable.data_dir;
         let default_dir = self.path.with_file_name("data");

@@ -67,7 +67,7 @@ impl HttpEndpoint {
 
     /// Answers requests about this node, on another thread.
     ///
-    /// Polling the result ends that, and waits until the port is closed. Dropping it ends that, too.
+    /// Awaiting the returned future stops the endpoint, and waits until its port is closed. Dropping the future stops it, too.
     pub(super) fn serve(self, node: Handle) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop_sender, stop_receiver) = oneshot::channel::<()>();

@@ -100,8 +100,11 @@ impl Joined {
 enum Plan {
     /// Leave the directory as it is, and report this result.
     NoChange(Joined),
-    /// Join with a new key, and replace this member.
-    Enroll(Option<NodeId>),
+    /// Join with a new key.
+    Enroll {
+        /// The former node of this directory, if the new one replaces it.
+        replaces: Option<NodeId>,
+    },
     /// Apply again with the key of this node, which has not joined yet.
     Repeat(NodeId),
 }
@@ -110,6 +113,7 @@ enum Plan {
 struct Admission {
     /// Private key of the node, in PEM.
     key: String,
+    /// What a member has reported after it reached the node's address. `None` if its release cannot do that.
     inspection: Option<Inspection>,
     welcome: Welcome,
 }
@@ -151,9 +155,10 @@ impl NodeFolder {
         let initial_config_bytes = fs::read(self.file()).ok();
         let explicit_replaces = config.replaces;
         let mut config = config.clone();
+        // The key of an earlier attempt is used again. Without one, `request_admission` generates a key.
         let key = match self.plan(&config, options).await? {
             Plan::NoChange(joined) => return Ok(joined),
-            Plan::Enroll(former) => {
+            Plan::Enroll { replaces: former } => {
                 config.replaces = config.replaces.or(former);
                 fs::read_to_string(self.path().join(NEXT_KEY_FILE)).ok()
             }
@@ -170,6 +175,7 @@ impl NodeFolder {
             config.replaces = None;
             admission = self.request_admission(&config, key.clone()).await;
         }
+        // If the cluster refuses the key of the earlier attempt as used, the node applies with a new one.
         if key.is_some()
             && matches!(admission, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
@@ -187,9 +193,10 @@ impl NodeFolder {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
         }
         let is_inspected = inspection.is_some();
-        let (former, mut silent_voters) =
-            inspection.map(|inspection| (inspection.former, inspection.silent)).unwrap_or_default();
-        let replaces = former.map(|former| former.node);
+        let (replaces, mut silent_voters) = match inspection {
+            Some(inspection) => (inspection.former.map(|former| former.node), inspection.silent),
+            None => (None, Vec::new()),
+        };
         silent_voters.retain(|voter| Some(*voter) != replaces);
         Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept: kept_dirs })
     }
@@ -214,6 +221,7 @@ impl NodeFolder {
         })
     }
 
+    /// Decides what the join has to do, by the table in the module documentation.
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         self.check_no_restore()?;
         let (node, data_state) = match self.inspect()? {
@@ -221,10 +229,10 @@ impl NodeFolder {
             (FolderState::Ready(node) | FolderState::DataLost(node), data_state)
                 if data_state != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
             {
-                return Ok(Plan::Enroll(None));
+                return Ok(Plan::Enroll { replaces: None });
             }
             (FolderState::DataLost(former) | FolderState::Removed(former), _) => {
-                return Ok(Plan::Enroll(Some(former)));
+                return Ok(Plan::Enroll { replaces: Some(former) });
             }
             (FolderState::Ready(_), DataState::Unusable(reason)) => {
                 return Err(self.occupied(format!(
@@ -243,7 +251,7 @@ impl NodeFolder {
                 );
             }
             Ok(members) if is_member(&members, node) || members.removed.contains(&node) => {
-                return Ok(Plan::Enroll(Some(node)));
+                return Ok(Plan::Enroll { replaces: Some(node) });
             }
             _ if !has_joined => return Ok(Plan::Repeat(node)),
             Ok(members) if members.leader.is_some() && data_state == DataState::Member => {
@@ -265,6 +273,7 @@ impl NodeFolder {
         }
     }
 
+    /// Plans the join of a new node. It replaces the node whose certificate for this cluster is left in the directory, if any.
     fn plan_without_config_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
         if has_store(&self.path().join("data")).map_err(|error| self.io_error(error))? {
             return Err(self.occupied(format!(
@@ -277,7 +286,7 @@ impl NodeFolder {
             Caller::Node(node) => Some(node),
             Caller::Client | Caller::Operator => None,
         });
-        Ok(Plan::Enroll(former))
+        Ok(Plan::Enroll { replaces: former })
     }
 
     /// Describes an option that the node in this directory does not have, and what to do instead. The text continues the
@@ -320,6 +329,7 @@ impl NodeFolder {
     /// Returns whether the node of this directory answers at another address than the one in its file.
     async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
         let Ok((client, own_address)) = self.open_node_client(members) else { return false };
+        // If the cluster does not answer, the node counts as not running elsewhere.
         let listed_members = client.members().await.map(|reply| reply.members).unwrap_or_default();
         let address =
             listed_members.into_iter().filter(|member| member.node == node).find_map(|member| member.address);
@@ -337,7 +347,7 @@ impl NodeFolder {
     fn open_node_client(&self, members: &[PeerName]) -> Result<(Client, PeerName), String> {
         let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
         let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
-        // The node's own view is what is in question.
+        // The node's own address is left out, because only the other members can confirm its membership.
         let other_addresses =
             file.addresses().into_iter().filter(|address| *address != file.runnable.advertise_address);
         let client = open_client(&credentials, members.iter().cloned().chain(other_addresses).collect())?;
@@ -384,6 +394,7 @@ impl NodeFolder {
 
     /// Signs the certificates of joining nodes, if this directory has the key of the token's CA or of one below it.
     async fn sign_joins_forever(&self, config: &JoinConfig) -> ! {
+        // This principal has no name. If it is revoked, the node signs as `FALLBACK_SIGNER`.
         let mut principal = Caller::Operator.into();
         loop {
             sleep(SIGNING_POLL_INTERVAL).await;
@@ -407,6 +418,7 @@ impl NodeFolder {
         config: &JoinConfig,
     ) -> Option<DenialKind> {
         let credentials = authority.issue_without_expiry(principal, config.token.cluster.clone()).ok()?;
+        // The client trusts the CAs in the node's `ca.pem`, if that file exists and accepts the certificate.
         let credentials = credentials.clone().trusted_by_file(&self.tls().ca).unwrap_or(credentials);
         let client = open_client(&credentials, config.members.clone()).ok()?;
         let signed = client.sign_pending_joins(authority).await;
@@ -446,6 +458,7 @@ impl NodeFolder {
                     changes.push(template::setting(Some("raft"), "learner", &false));
                 }
                 let text = decode(&existing_bytes).unwrap_or_default();
+                // If the layout of the file prevents an edit, the file is regenerated with one line for each key.
                 template::apply_settings(&text, &changes).or_else(|| {
                     tracing::warn!(
                         "{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier"
@@ -454,6 +467,7 @@ impl NodeFolder {
                     template::apply_settings(&template::with_all_keys(&text)?, &changes)
                 })
             }
+            // The directory has no configuration file yet.
             Err(_) => {
                 let text =
                     template::render(welcome.node, &config.address, &peers, &welcome.settings, options);
@@ -487,7 +501,7 @@ impl NodeFolder {
         let write_files = || {
             let mut kept_dirs = Vec::from_iter(self.keep_former_files(key, former)?);
             if let Some(former) = former {
-                // From here on, the former node counts as lost.
+                // The marker records that the former node has been a member, so it counts as lost once its data is moved.
                 self.write(MARKER_FILE, former.to_string())?;
                 kept_dirs.extend(move_data_aside(&data_dir, former)?);
             }
@@ -502,6 +516,8 @@ impl NodeFolder {
     }
 
     /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
+    ///
+    /// Returns the directory of the copy, or `None` if this directory has no key other than `new_key`.
     pub(super) fn keep_former_files(
         &self,
         new_key: &str,
@@ -517,6 +533,7 @@ impl NodeFolder {
             if kept_key == former_key {
                 return Ok(Some(self.path().join(dir_name)));
             }
+            // That directory holds the key of yet another node, so try a longer name.
             dir_name.push('+');
         }
         fs::create_dir_all(self.path().join(&dir_name))?;
@@ -565,7 +582,8 @@ fn is_member(members: &Members, node: NodeId) -> bool {
 /// Returns the lineage of the cluster that has admitted a node. Below feature level 6, it has none.
 async fn fetch_lineage(welcome: &Welcome, key: &str, config: &JoinConfig) -> Option<Lineage> {
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
-    // An address that the operator has named may be the only one that this host reaches, but may also lead to several clusters.
+    // The addresses in the welcome are asked first, because one that the operator has named may lead to several clusters.
+    // The operator's are the fallback, because they may be the only ones that this host reaches.
     let client =
         open_client(&welcome.credentials(config.token.cluster.clone(), key), config.members.clone()).ok()?;
     let mut lineage = first_lineage(&client, &welcome.members).await;

@@ -42,10 +42,9 @@ impl NodeFile {
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        self.cache_paths(LINEAGE_CACHE)
-            .iter()
-            .rev()
-            .find_map(|path| fs::read_to_string(path).ok()?.parse().ok())
+        let [next_to_file, in_data_dir] = self.cache_paths(LINEAGE_CACHE);
+        let read_lineage = |path: &Path| fs::read_to_string(path).ok()?.parse().ok();
+        read_lineage(&in_data_dir).or_else(|| read_lineage(&next_to_file))
     }
 
     /// Prepares a new client for this node's cluster.

@@ -190,17 +190,20 @@ impl NodeFile {
         }
     }
 
-    /// Returns the node's directory if a restore must write more than the data.
+    /// Returns the node's directory if a restore must also write its configuration and certificates, or `None` if the data is enough.
+    ///
+    /// Fails if the backup is of another node, and `init` has not created the directory.
     fn folder_needing_setup(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has_sibling = |name| self.path.with_file_name(name).exists();
         let expected_owner = self.owner();
-        let needs_only_data =
-            expected_owner.as_ref().is_ok_and(|expected_owner| backup.check_owner(expected_owner).is_ok())
-                && !has_sibling(FIRST_TOKEN_FILE);
+        let is_own_backup = expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());
+        // The file of the first token exists until the first node has bootstrapped its cluster.
+        let needs_only_data = is_own_backup && !has_sibling(FIRST_TOKEN_FILE);
         let is_set_up_by_init =
             || self.path.ends_with(CONFIG_FILE) && has_sibling(MARKER_FILE) && has_sibling(AUTHORITY_DIR);
         if !needs_only_data && is_set_up_by_init() {
-            return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
+            let node_dir = self.path.with_file_name("");
+            return Ok(Some(NodeFolder::open(node_dir)?));
         }
         backup.check_owner(&expected_owner?)?;
         Ok(None)
@@ -238,7 +241,10 @@ impl NodeFile {
         if let Some(stored) = machine.stored() {
             stored.set_default_directory(&self.runnable.data_dir);
         }
-        Ok((SegmentStorage::resume(folder, &owner, 0, |_| {})?, owner))
+        // A read-only store writes no segment, so it needs no salt.
+        let salt = 0;
+        let ignore_progress = |_| {};
+        Ok((SegmentStorage::resume(folder, &owner, salt, ignore_progress)?, owner))
     }
 }
 
@@ -273,14 +279,16 @@ impl NodeFolder {
     }
 }
 
+/// Marks a data directory as incompletely restored, unless it has data. Returns whether it did.
 fn begin_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
-    // Claiming the directory writes to its lock file.
+    // A directory with data must stay unchanged, and claiming it would write to its lock file.
     if data_dir.exists() && has_node_data(&SystemFolder::look(data_dir)?)? {
         return Ok(false);
     }
     Ok(begin_restore(&SystemFolder::claim(data_dir)?)?)
 }
 
+/// Discards an incomplete restore in a data directory. Returns whether there was one.
 fn abandon_restore_in(data_dir: &Path) -> Result<bool, OfflineError> {
     if !data_dir.exists() || check_restored(&SystemFolder::look(data_dir)?).is_ok() {
         return Ok(false);
@@ -309,7 +317,7 @@ impl NodeFile {
         is_independent: bool,
     ) -> Result<(), OfflineError> {
         let credentials = self.credentials()?;
-        // If this directory is a copy, the original answers at its own address.
+        // This node's own address is included: if this directory is a copy, the original node answers there.
         let addresses = durable.addresses_of(&recovery.members).map_err(BackupError::from)?;
         if is_independent {
             return check_addresses(addresses, is_independent, &credentials, self.own_address()?);
@@ -341,13 +349,15 @@ pub(super) fn check_none_answers(
     check_addresses(member_addresses, backup.is_independent(), credentials, own_address)
 }
 
+/// Checks that no running node conflicts with a new cluster at `own_address`. The addresses are those of the original cluster.
 fn check_addresses(
     mut member_addresses: Vec<PeerName>,
     is_independent: bool,
     credentials: &Credentials,
     own_address: &PeerName,
 ) -> Result<(), OfflineError> {
-    // At the address of a member that is only down, even an independent cluster would get the requests of its clients.
+    // An independent cluster may run beside the original one, so the members are not asked. The exception is one that takes
+    // the address of a member, where it would receive the requests of the original cluster's clients.
     if is_independent && !member_addresses.contains(own_address) {
         member_addresses.clear();
     }

@@ -28,6 +28,7 @@ fn section_or_default<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     }
 }
 
+/// Deserializes a section whose presence enables a feature. It is `Some` even if it has no keys.
 fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -100,7 +101,7 @@ pub(super) struct Gossip {
 /// Everything in a configuration file.
 pub(super) struct Parsed {
     pub(super) settings: Settings,
-    /// The keys that [`Settings`] has no field for, because it cannot grow.
+    /// The keys that [`Settings`] has no field for, because a new field would break its public API.
     pub(super) options: StartOptions,
     pub(super) warnings: Vec<String>,
 }
@@ -193,6 +194,7 @@ fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
     });
     file.map_err(|error| {
         let error = error.without_snippet();
+        // The path of the root is ".", and `Spanned` appends ".value" to the path of a key.
         let key_path = key_path.filter(|key_path| key_path != ".");
         let key =
             key_path.map_or("the file".to_owned(), |key_path| key_path.trim_end_matches(".value").to_owned());
@@ -202,7 +204,7 @@ fn parse_yaml(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
         }
         let source_line = line.and_then(|line_number| line_at(text, line_number));
         let problem = explain_error(&error.to_string(), source_line);
-        // A short line of a key cannot be recognized without the other lines.
+        // `redact` cannot recognize one short line of a private key, so this looks for a key in the whole text.
         let is_part_of_private_key = |source_line: &&str| {
             !source_line.is_empty() && source_line.chars().all(is_base64) && find_key(text).is_some()
         };
@@ -352,6 +354,7 @@ fn read_gossip(cluster: &Cluster, bind_address: SocketAddr) -> Result<Option<Gos
     Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
 }
 
+/// Returns the gossip seeds. If the file lists none, they are the hosts of the Raft peers, with the gossip `port`.
 fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet<PeerName>, ConfigError> {
     let key = |index: usize| format!("cluster.gossip.known_peers[{index}]");
     let configured_peers = gossip.known_peers.iter().enumerate();
@@ -370,14 +373,13 @@ fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     let configured_period = gossip.protocol_period_ms.as_ref();
     let period = configured_period
         .map_or(default.period, |configured_period| Duration::from_millis(configured_period.value));
-    let suspicion_min = gossip
-        .suspect_timeout_ms
-        .as_ref()
-        .map(|configured_period| Duration::from_millis(configured_period.value));
+    let suspect_timeout =
+        gossip.suspect_timeout_ms.as_ref().map(|millis| Duration::from_millis(millis.value));
     let timing = swim::Timing {
         period,
         probe_timeout: default.probe_timeout.min(period / 2),
-        suspicion_min: suspicion_min.filter(|suspicion_min| !suspicion_min.is_zero()),
+        // 0 selects the default, which grows with the size of the cluster.
+        suspicion_min: suspect_timeout.filter(|timeout| !timeout.is_zero()),
         ..default
     };
     timing.validate().map_err(|error| ConfigError {
@@ -391,6 +393,7 @@ fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
 /// Returns the gossip zone of a rack. If two racks hash to the same zone, indirect probes merely treat them as one.
 fn zone_of(rack: &str) -> u16 {
     let hash = xxhash_rust::xxh3::xxh3_64(rack.as_bytes());
+    // Zone 0 means that a node has no rack.
     u16::try_from(hash % 65_535 + 1).expect("at most 65535")
 }
 
@@ -405,6 +408,7 @@ fn listen_address(key: &str, configured: &Spanned<String>) -> Result<SocketAddr,
     Ok(address)
 }
 
+/// Returns the advertised address, which defaults to the address `bind`. `None` if that is a wildcard.
 fn read_advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
     match &cluster.advertise_address {
         Some(configured) => parse_name("cluster.advertise_address", configured).map(Some),

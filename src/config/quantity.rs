@@ -41,8 +41,11 @@ pub fn parse_size(text: &str) -> Result<u64, QuantityError> {
         return Err(QuantityError::Size);
     }
     let unit = term.unit.to_ascii_lowercase();
-    let mut prefixes = ["k", "m", "g", "t", "p"].into_iter().zip(1..);
-    let factor = match prefixes.find_map(|(prefix, power)| Some((unit.strip_prefix(prefix)?, power))) {
+    // The unit consists of a prefix, which selects the power, and a suffix, which selects the base.
+    let mut prefixes_with_powers = ["k", "m", "g", "t", "p"].into_iter().zip(1..);
+    let suffix_and_power = prefixes_with_powers
+        .find_map(|(prefix, power)| unit.strip_prefix(prefix).map(|suffix| (suffix, power)));
+    let factor = match suffix_and_power {
         Some(("b", power)) => 1000_u64.pow(power),
         Some(("" | "i" | "ib", power)) => 1024_u64.pow(power),
         None if matches!(unit.as_str(), "" | "b" | "byte" | "bytes") && term.fraction.is_empty() => 1,
@@ -66,9 +69,10 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
     let mut total_ms = None::<u64>;
     while !rest.is_empty() {
         let (term, after_term) = Term::split(rest).ok_or(QuantityError::Duration)?;
+        let is_only_term = total_ms.is_none() && after_term.is_empty();
         let factor = match term.unit.to_ascii_lowercase().as_str() {
-            // In `36.000`, the dot may separate thousands.
-            "" if total_ms.is_none() && after_term.is_empty() && term.fraction.is_empty() => default_unit_ms,
+            // A fraction needs a unit, because the dot in `36.000` may separate thousands.
+            "" if is_only_term && term.fraction.is_empty() => default_unit_ms,
             "ms" | "msec" | "millisecond" | "milliseconds" => 1,
             "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
             // Many programs read `M` as months.
@@ -92,7 +96,9 @@ fn parse_millis(text: &str, default_unit_ms: u64) -> Result<u64, QuantityError> 
 
 /// A decimal number with its unit.
 struct Term<'a> {
+    /// Digits before the dot, which may be grouped with `_`.
     whole: &'a str,
+    /// Digits after the dot. Empty for a whole number.
     fraction: &'a str,
     unit: &'a str,
 }
@@ -199,7 +205,7 @@ impl Visitor<'_> for ScalarVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Scalar, E> {
-        // This keeps the dot of a whole number.
+        // Unlike `Display`, `Debug` keeps the dot in `36.0`, so that the parser sees a fraction.
         Ok(Scalar::Text(format!("{number:?}")))
     }
 

@@ -20,7 +20,7 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::directive::{ENROLLED, FOUNDED};
 use super::file::NodeFile;
@@ -36,9 +36,7 @@ use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
-use crate::quic::{
-    Authority, CredentialFiles, Credentials, Identity, SharedSettings, read_without_keys, system_entropy,
-};
+use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_keys, system_entropy};
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
 
 /// Name of the configuration file while the data is being restored.
@@ -64,21 +62,25 @@ struct CertificateSources {
     authority_dir: PathBuf,
     /// File with the CAs that the node is to trust.
     trust_file: PathBuf,
+    /// Access policy of the backup, which tells the certificates that are revoked.
     policy: Policy,
 }
 
 impl CertificateSources {
-    /// Returns the name for a new certificate. An operator gets one that is not revoked, because it has to add the other nodes.
+    /// Returns the principal that a new certificate names.
+    ///
+    /// An operator gets one that is not revoked, because it has to add the other nodes.
     fn principal_for(&self, caller: Caller) -> Principal {
-        let default_name = Principal::from(caller);
-        let is_usable = |name: &Principal| {
-            !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*name))
+        let default_principal = Principal::from(caller);
+        let is_usable = |principal: &Principal| {
+            !self.policy.revocations().any(|revocation| *revocation == Revocation::Name(*principal))
         };
-        if caller != Caller::Operator || is_usable(&default_name) {
-            return default_name;
+        if caller != Caller::Operator || is_usable(&default_principal) {
+            return default_principal;
         }
-        let mut names = (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
-        names.find(is_usable).unwrap_or(default_name)
+        let mut alternatives =
+            (1..u32::MAX).filter_map(|number| format!("restored-{number}.operator").parse().ok());
+        alternatives.find(is_usable).unwrap_or(default_principal)
     }
 }
 
@@ -105,8 +107,8 @@ impl NodeFolder {
         let existing_file = if self.file().exists() { Some(NodeFile::read(&self.file())?) } else { None };
         let has_authority =
             || options.authority.is_some() || Authority::exists(&self.path().join(AUTHORITY_DIR));
+        // Without a node and a CA, the restore fails below. The directory then stays unmarked, so that `init` can run in it.
         if existing_file.is_some() || has_authority() {
-            // Otherwise the restore fails for lack of a CA, and `init` is the next step.
             self.begin_restore()?;
         }
         backup.check_database()?;
@@ -117,26 +119,20 @@ impl NodeFolder {
             ENROLLED.add_to(&self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?);
         let data_dir = Settings::parse(&config_text, self.path()).ok().and_then(|settings| settings.data_dir);
         let data_folder = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
-        if existing_file.is_none() && self.path().join(STAGED_FILE).exists() {
+        let was_interrupted = existing_file.is_none() && self.path().join(STAGED_FILE).exists();
+        if was_interrupted {
+            // No node has used the data of the earlier attempt, so it is discarded.
             restart_restore(&data_folder)?;
         }
         check_vacant(&data_folder)?;
-        let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
-        let credentials = Authority::read(&authority_dir).and_then(|authority| authority.issue(identity));
-        let credentials = credentials.map_err(FolderError::from)?;
-        // The node's own file may have the root and other issuing CAs, on which its clients rely.
-        let own_trust_file = existing_file
-            .as_ref()
-            .map_or_else(|| self.path().join("ca.pem"), |file| file.runnable.tls.ca.clone());
-        let (trust_file, credentials) = match credentials.clone().trusted_by_file(&own_trust_file) {
-            Ok(credentials) => (own_trust_file, credentials),
-            Err(_) => (authority_dir.join("ca.pem"), credentials),
-        };
+        let (credentials, trust_file) =
+            self.issue_probe_credentials(&owner, &authority_dir, existing_file.as_ref())?;
         check_none_answers(&backup, &credentials, &address)?;
-        let survivor = backup.survivor().map_err(BackupError::from)?;
-        let lineage = survivor.lineage(owner.node);
-        let policy = survivor.policy().unwrap_or_default();
-        drop(survivor);
+        let recovery = backup.survivor().map_err(BackupError::from)?;
+        let lineage = recovery.lineage(owner.node);
+        // A state that cannot be decoded has no known revocations.
+        let policy = recovery.policy().unwrap_or_default();
+        drop(recovery);
         self.write_credentials(
             &owner,
             &CertificateSources { authority_dir, trust_file, policy },
@@ -149,7 +145,7 @@ impl NodeFolder {
         let contents =
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
         if let Err(error) = self.write_data_marker() {
-            // A repeated restore would reject the complete data.
+            // The restored data is discarded, because a repeated restore would reject a directory that has data.
             restart_restore(&data_folder)?;
             return Err(self.io_error(error).into());
         }
@@ -161,6 +157,28 @@ impl NodeFolder {
         }
         NodeFile::read(&self.file())?.reset_caches(lineage);
         Ok(contents)
+    }
+
+    /// Issues a node certificate in memory, with which the restore looks for members that still run.
+    ///
+    /// Also returns the path of the file with the CAs that the node is to trust.
+    fn issue_probe_credentials(
+        &self,
+        owner: &Owner,
+        authority_dir: &Path,
+        existing_file: Option<&NodeFile>,
+    ) -> Result<(Credentials, PathBuf), FolderError> {
+        let identity = Identity { caller: Caller::Node(owner.node), cluster: owner.cluster.clone() };
+        let credentials = Authority::read(authority_dir)?.issue(identity)?;
+        // The node's own file may have the root and other issuing CAs, on which its clients rely.
+        let own_trust_file = match existing_file {
+            Some(file) => file.runnable.tls.ca.clone(),
+            None => self.path().join("ca.pem"),
+        };
+        Ok(match credentials.clone().trusted_by_file(&own_trust_file) {
+            Ok(trusted_credentials) => (trusted_credentials, own_trust_file),
+            Err(_) => (credentials, authority_dir.join("ca.pem")),
+        })
     }
 
     /// Replaces the configuration file, or stages it if the directory has none.
@@ -201,6 +219,7 @@ impl NodeFolder {
         }
     }
 
+    /// Returns the address of the restored node: that of the options, of the existing file, or of the backup, in this order.
     fn restored_address(
         &self,
         backup: &Backup<impl Read>,
@@ -227,28 +246,34 @@ impl NodeFolder {
         options: &RestoreOptions,
     ) -> Result<String, FolderError> {
         let node = owner.node;
-        let mut changes = template::placement_settings(self.rack.as_deref(), false);
+        // The restored node is the only voter.
+        let is_learner = false;
+        let no_peers = &[];
+        let mut changes = template::placement_settings(self.rack.as_deref(), is_learner);
         let text = if let Some(NodeFile { settings, .. }) = existing_file {
             changes.extend(template::successor_settings(
                 settings,
                 &self.tls(),
                 node,
                 address,
-                &[],
+                no_peers,
                 &options.node,
             ));
             if !settings.votes {
                 changes.push(template::setting(Some("raft"), "learner", &false));
             }
-            decode(&fs::read(self.file()).map_err(|error| self.io_error(error))?).unwrap_or_default()
+            let existing_bytes = fs::read(self.file()).map_err(|error| self.io_error(error))?;
+            // `NodeFile::read` has already decoded this file.
+            decode(&existing_bytes).unwrap_or_default()
         } else {
-            let shared =
-                SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-            template::render(node, address, &[], &shared, &options.node)
+            template::render(node, address, no_peers, &template::initial_shared_settings(), &options.node)
         };
-        let changed_text = template::apply_settings(&text, &changes);
-        changed_text
-            .or_else(|| template::apply_settings(&template::with_all_keys(&text)?, &changes))
+        if let Some(changed_text) = template::apply_settings(&text, &changes) {
+            return Ok(changed_text);
+        }
+        // The layout of the file may prevent an edit, so try again with one line for each key.
+        template::with_all_keys(&text)
+            .and_then(|regenerated_text| template::apply_settings(&regenerated_text, &changes))
             .ok_or_else(|| {
                 FolderError::Invalid(
                     "these options give no valid configuration: check the ports and the rack".to_owned(),
@@ -264,26 +289,34 @@ impl NodeFolder {
         sources: &CertificateSources,
         config_text: &str,
     ) -> Result<(), FolderError> {
-        let authority_dir = &sources.authority_dir;
-        let authority = Authority::read(authority_dir)?;
-        let io_error = |error| self.io_error(error);
-        let archive_dir = (1..u32::MAX)
-            .map(|number| self.path().join(format!("earlier-{number}")))
-            .find(|path| !path.exists());
-        let archive_dir = archive_dir.unwrap_or_default();
-        let archive = |name: &str| {
-            let original = self.path().join(name);
-            let to = archive_dir.join(name);
-            if original.exists() {
-                fs::create_dir_all(to.parent().unwrap_or(&archive_dir))?;
-                fs::copy(original, &to)?;
-                sync(&to)?;
-            }
-            Ok(())
-        };
+        let authority = Authority::read(&sources.authority_dir)?;
+        let mut archive_candidates =
+            (1..u32::MAX).map(|number| self.path().join(format!("earlier-{number}")));
+        let archive_dir = archive_candidates.find(|path| !path.exists()).unwrap_or_default();
         if fs::read(self.file()).is_ok_and(|existing| existing != config_text.as_bytes()) {
-            archive(CONFIG_FILE).map_err(io_error)?;
+            self.archive(CONFIG_FILE, &archive_dir)?;
         }
+        self.copy_ca_files(sources, &archive_dir)?;
+        self.issue_missing_certificates(owner, &authority, sources, &archive_dir)
+    }
+
+    /// Copies the file `name` of this directory into `archive_dir`, if it exists.
+    fn archive(&self, name: &str, archive_dir: &Path) -> Result<(), FolderError> {
+        let original = self.path().join(name);
+        if !original.exists() {
+            return Ok(());
+        }
+        let io_error = |error| self.io_error(error);
+        let copy = archive_dir.join(name);
+        fs::create_dir_all(copy.parent().unwrap_or(archive_dir)).map_err(io_error)?;
+        fs::copy(original, &copy).map_err(io_error)?;
+        sync(&copy).map_err(io_error)
+    }
+
+    /// Copies the CA and the file of the trusted CAs into this directory. Archives the files that they replace.
+    fn copy_ca_files(&self, sources: &CertificateSources, archive_dir: &Path) -> Result<(), FolderError> {
+        let io_error = |error| self.io_error(error);
+        let authority_dir = &sources.authority_dir;
         fs::create_dir_all(self.path().join(AUTHORITY_DIR)).map_err(io_error)?;
         let files = [
             ("authority/ca.key", authority_dir.join("ca.key")),
@@ -298,13 +331,24 @@ impl NodeFolder {
             if fs::read(&path).is_ok_and(|existing| existing == source_bytes || existing == content) {
                 continue;
             }
-            archive(name).map_err(io_error)?;
-            // The target is another CA, which others may still use.
+            self.archive(name, archive_dir)?;
+            // A write through a symbolic link would overwrite another CA, which may still be in use.
             if name.starts_with(AUTHORITY_DIR) && path.is_symlink() {
                 fs::remove_file(&path).map_err(io_error)?;
             }
             self.write(name, content).map_err(io_error)?;
         }
+        Ok(())
+    }
+
+    /// Issues the certificates of the node, the operator and the client, except those that exist and that the cluster accepts.
+    fn issue_missing_certificates(
+        &self,
+        owner: &Owner,
+        authority: &Authority,
+        sources: &CertificateSources,
+        archive_dir: &Path,
+    ) -> Result<(), FolderError> {
         for (name, caller) in
             [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
@@ -322,8 +366,8 @@ impl NodeFolder {
                     && sources.policy.check_revocations(&existing.sender()).is_ok()
             };
             if !files.read().is_ok_and(is_accepted) {
-                archive(&certificate_name).map_err(io_error)?;
-                archive(&key_name).map_err(io_error)?;
+                self.archive(&certificate_name, archive_dir)?;
+                self.archive(&key_name, archive_dir)?;
                 authority
                     .issue_without_expiry(sources.principal_for(caller), owner.cluster.clone())?
                     .write(&files.certificate, &files.key)?;

@@ -31,7 +31,7 @@ const DEFAULT_TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
 const DEFAULT_FILE: &str =
     "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
-/// The key from which others take their defaults. A joining node inherits it instead of them.
+/// The key of the memory budget, from which other keys take their defaults. A joining node inherits the budget, not those defaults.
 const BUDGET_KEY: &str = "memory_bytes";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
@@ -39,6 +39,11 @@ const BUDGET_KEY: &str = "memory_bytes";
 pub struct NodeOptions {
     /// Address at which the node serves metrics, `/health` and `/ready`.
     pub metrics_address: Option<SocketAddr>,
+}
+
+/// Returns the settings of the first node of a cluster: gossip and partitions are enabled, and all keys have their defaults.
+pub(super) fn initial_shared_settings() -> SharedSettings {
+    SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() }
 }
 
 /// Returns the settings that joining nodes inherit from this member.
@@ -63,8 +68,9 @@ pub(super) fn shared_settings(settings: &Settings) -> SharedSettings {
     let inheritable = inheritable_settings(settings);
     let budget_settings: Vec<Setting> =
         settings_differing_from(DEFAULT_FILE, inheritable.iter().filter(|setting| is_budget(setting)));
+    // This file has the member's budget and no other key, so its values are the defaults that follow from that budget.
     let defaults_text = apply_settings(DEFAULT_FILE, &budget_settings).unwrap_or_default();
-    // The file of a joining node may have other values for these.
+    // These limits are passed on even if they have their defaults, because the file of a joining node may have other values.
     let cluster_wide = inheritable
         .iter()
         .filter(|setting| CLUSTER_WIDE_LIMITS.contains(&setting.key.as_str()))
@@ -83,7 +89,7 @@ pub(super) fn basic_settings(shared: &SharedSettings) -> Vec<Setting> {
     raft.chain(partitioning).collect()
 }
 
-/// Returns all settings that a joining node would inherit from a node with these.
+/// Returns all keys that a joining node would inherit from a node with `settings`, defaults included.
 fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
     let text = settings.effective();
     let mut section = "";
@@ -97,6 +103,7 @@ fn inheritable_settings(settings: &Settings) -> Vec<Setting> {
                 inheritable.push(setting(Some(section), key, value));
             }
         } else {
+            // This line begins a section, or is a key outside of the sections, such as the budget.
             section = line.trim().trim_end_matches(':');
             if let Some((BUDGET_KEY, bytes)) = section.split_once(": ") {
                 inheritable.push(setting(None, BUDGET_KEY, bytes));
@@ -116,7 +123,7 @@ fn is_budget(setting: &Setting) -> bool {
     setting.section.is_none() && setting.key == BUDGET_KEY
 }
 
-/// Returns the settings that differ from those of a file.
+/// Returns those of `settings` that have another value in the file `text`. If that file is invalid, it returns all.
 fn settings_differing_from<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
     let present_settings = Settings::parse(text, Path::new(""))
         .map(|file_settings| inheritable_settings(&file_settings))
@@ -124,6 +131,7 @@ fn settings_differing_from<'a>(text: &str, settings: impl Iterator<Item = &'a Se
     settings.filter(|setting| !present_settings.contains(setting)).cloned().collect()
 }
 
+/// Creates a setting. Without a `section`, its key is directly below `cluster`.
 pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
     Setting { section: section.map(str::to_owned), key: key.to_owned(), value: value.to_string() }
 }
@@ -138,6 +146,7 @@ pub(super) fn bind_address(address: &PeerName) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
+/// Returns the gossip port of a node: above its own port, or below it if that would exceed 65535.
 fn gossip_port(address: &PeerName) -> u16 {
     address.port().checked_add(GOSSIP_PORT_OFFSET).unwrap_or_else(|| address.port() - GOSSIP_PORT_OFFSET)
 }
@@ -239,6 +248,7 @@ fn has_line_for(text: &str, setting: &Setting) -> bool {
 /// Applies the settings of a member. Warns of those that replace a value, and of those that this release or the layout of the file
 /// does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
+    // The budget is applied first, because it changes the defaults with which the other settings are compared.
     let budget_settings =
         settings.iter().filter(|setting| is_budget(setting) && setting.value.parse::<u64>().is_ok());
     let text = &apply_settings(text, &settings_differing_from(text, budget_settings))
@@ -260,7 +270,7 @@ pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
             section.as_deref().unwrap_or_default()
         );
     }
-    // Some keys are valid only together.
+    // Some keys are valid only together, so all are tried at once. If that fails, each is tried by itself.
     if let Some(changed_text) = apply_settings(text, &differing_settings) {
         return changed_text;
     }

@@ -87,6 +87,7 @@ impl HashRedactor {
         }
         let content = self.hash_of_same_length(bytes.get(CHECKSUM_BYTES..).unwrap_or_default());
         let mut damaged = BytesMut::with_capacity(bytes.len());
+        // The inverted checksum never matches.
         damaged.put_u64_le(!records::checksum(&content));
         damaged.put_slice(&content);
         damaged.truncate(bytes.len());
@@ -106,8 +107,8 @@ impl Disguise for HashRedactor {
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        let packed = records::rewrite(bytes, |part| self.hash_of_same_length(part));
-        Cover::Long(packed.unwrap_or_else(|| self.damaged_records(bytes)))
+        let redacted = records::rewrite(bytes, |part| self.hash_of_same_length(part));
+        Cover::Long(redacted.unwrap_or_else(|| self.damaged_records(bytes)))
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
@@ -151,7 +152,12 @@ impl DigestRedactor {
         (hash, hash_length)
     }
 
-    /// Returns the length of `payload`, followed by the hash of `hashed_part`.
+    /// Returns the length of `payload`, without a hash.
+    fn length_of(&self, payload: &[u8]) -> Cover {
+        self.digest_of(payload, &[])
+    }
+
+    /// Returns the length of `payload` in 8 bytes, followed by up to 8 bytes of the hash of `hashed_part`.
     fn digest_of(&self, payload: &[u8], hashed_part: &[u8]) -> Cover {
         let (hash, hash_length) = self.hash(hashed_part);
         let mut digest = [0; 16];
@@ -167,7 +173,7 @@ fn encoded_length(bytes: &[u8]) -> [u8; 8] {
 
 impl Disguise for DigestRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        // A replay has these bytes as they are, and cannot hash them.
+        // If redaction keeps the first bytes of a payload, a replay sees those instead of a hash. The digest must use them, too.
         let is_head_unredacted = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
         if is_head_unredacted {
             DigestRedactor::AlreadyHashed.digest_of(bytes, bytes)
@@ -186,7 +192,7 @@ impl Disguise for DigestRedactor {
 
     fn records(&self, bytes: &[u8]) -> Cover {
         if matches!(self, DigestRedactor::Lengths) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
-            return self.digest_of(bytes, &[]);
+            return self.length_of(bytes);
         }
         let mut digest = BytesMut::from(&encoded_length(bytes)[..]);
         for part in records::parts(bytes).unwrap_or_default() {
@@ -197,11 +203,11 @@ impl Disguise for DigestRedactor {
     }
 
     fn snapshot(&self, bytes: &[u8]) -> Cover {
-        self.digest_of(bytes, &[])
+        self.length_of(bytes)
     }
 
     fn part(&self, bytes: &[u8]) -> Cover {
-        self.digest_of(bytes, &[])
+        self.length_of(bytes)
     }
 
     fn checksum(&self, _checksum: u64) -> u64 {

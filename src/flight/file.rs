@@ -109,7 +109,7 @@ pub struct Chunks<I> {
     /// First chunk, until it is returned.
     head: Option<Vec<u8>>,
     steps: I,
-    /// Hashes that replace the payloads; `None` writes the payloads unchanged.
+    /// Replaces the payloads with hashes; `None` writes them unchanged.
     redactor: Option<Arc<HashRedactor>>,
     step_count: usize,
     is_finished: bool,
@@ -123,6 +123,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         image: &Image,
         steps: I,
     ) -> Chunks<I> {
+        // A file with hashed payloads must not contain the key.
         let (redactor, key) = match payloads {
             Payloads::Hashed => (key.map(|key| Arc::new(HashRedactor::new(key))), None),
             Payloads::Whole => (None, key),
@@ -176,7 +177,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Iterator for Chunks<I> {
     }
 }
 
-/// Runs `work`, and replaces payloads that it encodes if there are `redactor`.
+/// Runs `work`. With a `redactor`, the payloads that it encodes are replaced by hashes.
 fn with_redaction<T>(redactor: Option<&Arc<HashRedactor>>, work: impl FnOnce() -> T) -> T {
     match redactor {
         Some(redactor) => disguised(Arc::<HashRedactor>::clone(redactor), work),

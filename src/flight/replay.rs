@@ -140,7 +140,8 @@ impl Digester {
         if let Output::Send { to: peer, message: Message::Raft(raft::Message { to, term, body }) } = output
             && let raft::Body::Append { previous, commit, entries } = body
         {
-            // The digest of their write covers each of the entries, and a position identifies all before it (Raft §5.3).
+            // The entries are left out: the output that wrote them to disk has covered them, and the position of the last
+            // one identifies all before it (Raft §5.3).
             let last = entries.last().map(|last| last.at);
             codec::encode_into(&(peer, to, term, previous, commit, last), &mut self.buffer);
             return Digest(xxh3_64(&self.buffer));

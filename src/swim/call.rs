@@ -47,6 +47,7 @@ impl Swim {
 
     /// Answers a request from another member. Every request is answered immediately.
     pub(super) fn handle_request(&mut self, call_id: CallId, from: NodeId, question: Question) {
+        // Only a ping may come with this member's own ID: it is how two processes detect that they share one.
         let uses_own_id = from == self.config.id && question != Question::Ping;
         let exceeds_rate_limit = !self.rate_limit.try_spend(from, cost_of(&question));
         if uses_own_id {

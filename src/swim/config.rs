@@ -254,8 +254,8 @@ impl Timing {
 
     /// Returns the number of independent confirmations that reduce a suspicion to the shortest timeout.
     pub(super) fn confirmations(&self, member_count: usize) -> usize {
-        let confirmations_wanted = to_usize(self.suspicion_alpha.saturating_sub(2));
-        let confirmations_wanted = confirmations_wanted.min(CONFIRMATIONS_MAX);
+        // As in memberlist, k is α - 2.
+        let confirmations_wanted = to_usize(self.suspicion_alpha.saturating_sub(2)).min(CONFIRMATIONS_MAX);
         // Neither this member nor the suspect can confirm.
         let confirmer_count = member_count.saturating_sub(2);
         if confirmer_count < confirmations_wanted { 0 } else { confirmations_wanted }
@@ -269,7 +269,7 @@ impl Timing {
 
     /// Returns the interval between table comparisons in a cluster of `member_count` members. It grows with the cluster.
     pub(super) fn scaled_sync_interval(&self, member_count: usize) -> Duration {
-        // The factor is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
+        // factor = max(1, ceil(log2(n)) - 4): it is 1 up to 32 members, and grows by 1 each time that the cluster doubles.
         let log2_ceiling =
             if member_count <= 32 { 0 } else { logarithm::log2(to_u64(member_count) - 1) / ONE + 1 };
         let factor = log2_ceiling.saturating_sub(4).max(1);

@@ -33,8 +33,9 @@ pub(super) struct BroadcastQueue {
     lists: [Vec<List>; 2],
     /// Links by member index. Members beyond the end are not queued.
     links: Vec<Link>,
-    /// Bit sets of the lists that are not empty.
+    /// For each class, bit `n` is set if its list for `n` transmissions is not empty.
     non_empty_lists: [u64; 2],
+    /// Number of queued updates.
     length: usize,
 }
 
@@ -86,7 +87,8 @@ impl BroadcastQueue {
         if self.links.len() <= index.as_usize() {
             self.links.resize(table.index_bound(), Link::NONE);
         }
-        self.link(index, class_of(table.entry(index).state), 0, ListEnd::Front);
+        let transmissions = 0;
+        self.link(index, class_of(table.entry(index).state), transmissions, ListEnd::Front);
     }
 
     /// Removes the update about a member from the queue.

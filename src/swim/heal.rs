@@ -27,7 +27,7 @@ const CLUSTER_ATTEMPTS: u64 = 10;
 const ISOLATED_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of attempts of such a member per interval.
 const ISOLATED_ATTEMPTS: usize = 3;
-/// Factor for `recently_dead_count`. Members that died within the resulting time are preferred here.
+/// Members that died within this multiple of `Timing::recently_dead` are pinged more often than other dead ones.
 const RECENTLY_DEAD_FACTOR: u32 = 4;
 
 /// Maximum number of random draws in search of a member that is dead and has not left.
@@ -55,7 +55,7 @@ impl Swim {
         }
     }
 
-    /// Restarts the timer with a short interval, because no live member is left.
+    /// Stops the timer when no live member is left. `arm_healing` then restarts it with the short interval.
     pub(super) fn reset_heal_timer(&mut self) {
         self.healing.next_attempt_at = None;
     }

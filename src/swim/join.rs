@@ -66,19 +66,25 @@ impl Swim {
 
     /// Stores the addresses of a seed, and contacts those at which no live member is known.
     pub(super) fn handle_resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
-        let Some(seed) = self.joining.seeds.iter().position(|seed| seed.name == *name) else { return };
+        let Some(seed_index) = self.joining.seeds.iter().position(|seed| seed.name == *name) else { return };
         if addresses.is_empty() {
             return;
         }
-        self.joining.seeds[seed].store(addresses, self.config.address, &self.table, &mut self.rngs.heal);
+        self.joining.seeds[seed_index].store(
+            addresses,
+            self.config.address,
+            &self.table,
+            &mut self.rngs.heal,
+        );
         match self.lifecycle {
             Lifecycle::Joining => {
-                for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.rngs.heal) {
+                for address in self.joining.seeds[seed_index].lost_addresses(&self.table, &mut self.rngs.heal)
+                {
                     let card = self.own_card();
                     self.send_request(Target { id: None, address }, Purpose::Join, Question::Join(card));
                 }
             }
-            Lifecycle::Active | Lifecycle::Isolated => self.ping_seed(seed),
+            Lifecycle::Active | Lifecycle::Isolated => self.ping_seed(seed_index),
             Lifecycle::Idle | Lifecycle::Leaving | Lifecycle::Gone | Lifecycle::Fenced => {}
         }
     }
@@ -142,6 +148,7 @@ impl Swim {
         }
         let mut cards = vec![self.own_card()];
         let mut indexes: Vec<MemberIndex> = Vec::new();
+        // A draw can yield a duplicate or the joining member itself, so there are two draws for each record.
         for _ in 0..(WELCOME_MAX * 2) {
             let Some(index) = self.table.random_live(&mut self.rngs.heal) else { break };
             if self.table.entry(index).id() != from
@@ -167,6 +174,7 @@ impl Swim {
         if let Some((epoch, boot)) = earlier_epoch_and_boot {
             self.apply_own_id_claim(epoch, boot, None);
         }
+        // The responder's own record comes in addition to those of the other members.
         for card in cards.iter().take(WELCOME_MAX + 1) {
             let is_first_hand = card.record.id == from;
             let should_gossip = false;

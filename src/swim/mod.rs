@@ -141,6 +141,7 @@ pub struct Swim {
     lifecycle: Lifecycle,
     /// Hash of the cluster name. Datagrams with another tag are dropped.
     cluster_tag: [u8; 4],
+    /// Latest wall-clock time from the driver, which limits the epochs that are plausible.
     wall: WallSeconds,
     outputs: Outbox,
     table: Table,
@@ -155,6 +156,7 @@ pub struct Swim {
     roll_call: RollCall,
     healing: Healing,
     joining: Joining,
+    /// `None` unless this member is announcing that it leaves.
     leave_state: Option<LeaveState>,
     tombstones: Tombstones,
     config: Config,
@@ -170,7 +172,9 @@ pub struct Swim {
 struct RandomStreams {
     probe: Stream,
     gossip: Stream,
+    /// For healing, joins and table comparisons.
     heal: Stream,
+    /// For the position at which a member enters the probe order.
     order: Stream,
     roll_call: Stream,
 }
@@ -410,6 +414,7 @@ impl Swim {
         }
     }
 
+    /// Discards or extends everything that waited for an answer while this process was paused for `stall`.
     fn recover_from_stall(&mut self, stall: Duration) {
         if !self.config.caution.stall {
             return;
@@ -457,6 +462,7 @@ impl Swim {
         self.other_timers_due.map_or(probe, |due| due.min(probe))
     }
 
+    /// Computes the earliest deadline of all timers except the probe's. `other_timers_due` caches it.
     fn other_timers_deadline(&self) -> Option<Instant> {
         let timers = [
             self.suspicions.deadline(),

@@ -42,6 +42,8 @@ const DUPLICATE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration
 /// If the claims came from this member's own past, its peers would have to remember that many records, each
 /// with a higher epoch.
 const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
+/// Amount by which an accusation against this member raises its health score.
+const ACCUSATION_PENALTY: u32 = 1;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
 const CLOCK_WITNESSES_MAX: usize = 16;
 
@@ -108,7 +110,8 @@ impl Swim {
         }
         self.stats.refutations += 1;
         self.raise_epoch_above(epoch);
-        self.raise_awareness(1);
+        self.raise_awareness(ACCUSATION_PENALTY);
+        // The refutation goes to the member that forwarded the accusation, and to the accuser if that is another member.
         let forwarder = reply_to.and_then(|to| to.id);
         let accuser =
             if accuser_id == forwarder { None } else { accuser_id.and_then(|id| self.target_of(id)) };
@@ -139,9 +142,9 @@ impl Swim {
     /// Starts a later generation than the one in which this member has left, as a peer remembers it.
     pub(super) fn start_later_generation(&mut self, left_epoch: Epoch) {
         let own_epoch = self.own.record.epoch;
-        let is_in_left_generation =
+        let needs_later_generation =
             self.lifecycle != Lifecycle::Leaving && left_epoch.generation() >= own_epoch.generation();
-        if is_in_left_generation && left_epoch.is_plausible_accusation(None, self.wall) {
+        if needs_later_generation && left_epoch.is_plausible_accusation(None, self.wall) {
             self.publish_epoch(left_epoch.next_generation());
         }
     }
@@ -167,7 +170,8 @@ impl Swim {
         if self.lifecycle == Lifecycle::Leaving {
             return;
         }
-        // The boot number can be equal: a cloned host continues to count from the same value.
+        // A process that was refuted before has answered. Its boot number may equal this member's own, because a cloned
+        // host continues to count from the same value.
         if let Some(duplicate) = &self.own.duplicate
             && duplicate.boot == boot
             && epoch >= duplicate.refutation_epoch
@@ -234,6 +238,7 @@ impl Swim {
         if let Some(address) = address
             && address != self.config.address
         {
+            // A pong from that address proves that another process has this member's certificate.
             let to = Target { id: Some(self.config.id), address };
             self.send_request(to, Purpose::DuplicateProcess { epoch, boot }, Question::Ping);
         }

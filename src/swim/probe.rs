@@ -86,6 +86,7 @@ impl Probing {
         estimate.clamp(TIMEOUT_MIN.min(timeout_max), timeout_max).saturating_mul(self.awareness + 1)
     }
 
+    /// Updates the estimate with the gains of RFC 6298: 1/4 for the variation, and 1/8 for the smoothed time.
     fn record_round_trip(&mut self, sample: Duration) {
         let sample = saturating_u64(sample.as_nanos());
         let rtt = self.round_trip.get_or_insert(RoundTrip { smoothed: sample, variation: sample / 2 });
@@ -144,6 +145,7 @@ impl Swim {
         self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
     }
 
+    /// Returns the next member to probe. Up to [`SKIPPED_TARGETS_MAX`] are skipped if they have just sent a datagram.
     fn choose_target(&mut self) -> Option<(NodeId, Epoch, Target)> {
         let recent_since = self.now - self.period() / 2;
         let mut chosen = None;
@@ -151,7 +153,9 @@ impl Swim {
             let index = self.table.next_to_probe(&mut self.rngs.probe)?;
             let entry = self.table.entry(index);
             chosen = Some((entry.id(), entry.epoch, self.target_at(index)));
-            if entry.state != State::Alive || !self.probing.has_sent_since(entry.id(), recent_since) {
+            let is_evidently_alive =
+                entry.state == State::Alive && self.probing.has_sent_since(entry.id(), recent_since);
+            if !is_evidently_alive {
                 break;
             }
             self.stats.probes_spared += 1;
@@ -258,6 +262,7 @@ impl Swim {
         let Some(probe) = self.probing.current.take() else { return };
         self.stats.probes_failed += 1;
         let helper_count = u32::try_from(probe.helpers.len()).unwrap_or(0);
+        // Each helper that has not even sent a nack suggests that this member is slow (Lifeguard §4.1).
         let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nack_count) };
         self.raise_awareness(penalty);
         if probe.nack_count < helper_count {

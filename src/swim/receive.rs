@@ -96,8 +96,8 @@ impl Swim {
             return Effect::Any;
         }
         if sender_id == self.id() {
-            // A datagram of this process may come back to it. One from another process shows this member's
-            // certificate.
+            // A datagram of this process may come back to it. Another boot number proves that a second process has this
+            // member's certificate.
             if header.source_boot != self.own.record().boot {
                 self.handle_id_conflict(header.source_epoch, header.source_boot);
             }

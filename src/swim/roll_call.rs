@@ -119,6 +119,7 @@ impl Swim {
         }
         self.roll_call.next_round_at = Some(self.now + self.period());
         self.roll_call.round += 1;
+        // The set is split before the smallest possible key of the next round.
         let lowest_id = NodeId::new(1).expect("not zero");
         let due_later = self.roll_call.by_due_round.split_off(&(self.roll_call.round + 1, lowest_id));
         let due_now = core::mem::replace(&mut self.roll_call.by_due_round, due_later);
@@ -142,12 +143,14 @@ impl Swim {
         }
     }
 
+    /// Pings the next members of the pass. Ends the pass if enough members have answered, or all entries were read.
     fn ping_batch(&mut self) {
         let Some(mut pass) = self.roll_call.pass.take() else { return };
         if pass.answer_count >= ANSWERS_NEEDED && pass.answer_count * 2 >= pass.called_count {
             return;
         }
         let called_max = pass.called_count + pass.called_count.clamp(BATCH_MIN, BATCH_MAX);
+        // One batch reads at most `SCAN_MAX` entries.
         let remaining_min = pass.remaining.saturating_sub(SCAN_MAX);
         while pass.called_count < called_max && pass.remaining > remaining_min {
             pass.position = (pass.position + pass.stride) % pass.index_bound;

@@ -118,8 +118,9 @@ impl Swim {
             writer.push(&self.own_update());
             chosen.push(MemberIndex::OWN);
         }
-        self.broadcasts
-            .offer(&mut chosen, |index| index != MemberIndex::OWN && writer.push(&self.update_of(index)));
+        // This member's own update was written above. `push` declines an update that does not fit.
+        let try_write = |index| index != MemberIndex::OWN && writer.push(&self.update_of(index));
+        self.broadcasts.offer(&mut chosen, try_write);
         let transmissions_max = self.config.timing.retransmissions(self.table.size());
         let is_transmission = !chosen.is_empty() && self.counts_as_transmission(to, kind);
         for index in chosen.drain(..) {
@@ -170,6 +171,7 @@ impl Swim {
         if let FirstItem::Accusation(epoch) = first_item {
             return Some(Update::Suspect { id, epoch, by });
         }
+        // This saves the lookup while all members are alive.
         if self.suspicions.len() == 0 && self.table.dead().is_empty() {
             return None;
         }
@@ -234,6 +236,7 @@ impl Swim {
             } else {
                 random_delay(&mut self.rngs.gossip, interval)
             };
+            // The timer must be due after the current step.
             self.sender.next_gossip_at = Some(self.now + delay.max(Duration::from_nanos(1)));
         }
     }
@@ -246,9 +249,10 @@ impl Swim {
         self.sender.next_gossip_at = None;
         self.sender.last_gossip_at = self.now;
         self.notify_accused();
+        // Each queued datagram beyond `BACKLOG_DATAGRAMS` adds one receiver.
         let extra_fanout = (self.broadcasts.len() / UPDATES_PER_DATAGRAM).saturating_sub(BACKLOG_DATAGRAMS);
-        let fanout = self.config.timing.gossip_fanout;
-        let fanout = (fanout + extra_fanout).min(FANOUT_MAX.max(fanout));
+        let configured_fanout = self.config.timing.gossip_fanout;
+        let fanout = (configured_fanout + extra_fanout).min(FANOUT_MAX.max(configured_fanout));
         for datagram_number in 0..fanout {
             if self.broadcasts.len() == 0 {
                 return;
@@ -271,8 +275,8 @@ impl Swim {
         if candidate_count == 0 {
             return None;
         }
-        let bound = to_u64(candidate_count);
-        let position = to_usize(self.rngs.gossip.below(bound));
+        // The positions of the recently dead members follow those of the live ones.
+        let position = to_usize(self.rngs.gossip.below(to_u64(candidate_count)));
         match self.table.live().get(position) {
             Some(index) => Some(self.target_at(*index)),
             None => self.target_of(self.tombstones.nth_recently_dead(position - self.table.live().len())?),
@@ -282,15 +286,17 @@ impl Swim {
     /// Returns up to `count` random members that are alive. They are distinct, from different zones if
     /// possible, and do not include `target`.
     pub(super) fn random_helpers(&mut self, count: usize, target: NodeId) -> Vec<MemberIndex> {
-        let mut candidates: Vec<MemberIndex> = Vec::with_capacity(count * 2);
-        // A draw can yield a suspect or a duplicate, so there are about two for each candidate, and some to spare.
-        let draws_max = count * 4 + 8;
+        // Twice as many candidates as needed leave a choice of zones.
+        let candidates_max = count * 2;
+        let mut candidates: Vec<MemberIndex> = Vec::with_capacity(candidates_max);
+        // A draw can yield a suspect or a duplicate, so there are two draws for each candidate, and eight to spare.
+        let draws_max = candidates_max * 2 + 8;
         for _ in 0..draws_max {
             let Some(index) = self.table.random_live(&mut self.rngs.probe) else { break };
             let entry = self.table.entry(index);
             if entry.state == State::Alive && entry.id() != target && !candidates.contains(&index) {
                 candidates.push(index);
-                if candidates.len() == count * 2 {
+                if candidates.len() == candidates_max {
                     break;
                 }
             }

@@ -22,8 +22,11 @@ use crate::base::time::Instant;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct LocalMember {
     pub(super) record: Record,
+    /// Time at which this member last answered an accusation with an old epoch. It does so at most once per period.
     pub(super) stale_accusation_answered_at: Option<Instant>,
+    /// Time of the last `Event::IdConflict`, which is emitted at most once per period.
     pub(super) conflict_reported_at: Option<Instant>,
+    /// Source of the last Alive claim with this member's ID that it did not make, if there was one.
     pub(super) duplicate: Option<DuplicateProcess>,
 }
 
@@ -34,7 +37,9 @@ pub(super) struct DuplicateProcess {
     pub(super) relative_start: RelativeStart,
     /// This member's epoch after it exceeded that of the other process.
     pub(super) refutation_epoch: Epoch,
+    /// Number of refutations after the first.
     pub(super) refutation_count: u32,
+    /// Earliest time of the next refutation.
     pub(super) backoff_until: Instant,
 }
 
@@ -62,11 +67,15 @@ pub(super) const RECENT_SENDERS_MAX: usize = 16;
 pub(super) struct Probing {
     /// Start of the next probe.
     pub(super) next_probe_at: Instant,
+    /// The probe that waits for an ack, if any.
     pub(super) current: Option<Probe>,
+    /// Sequence number of the last ping.
     pub(super) sequence: u32,
     /// The local health score (Lifeguard's LHM). 0 is healthy.
     pub(super) awareness: u32,
+    /// `None` before the first ack.
     pub(super) round_trip: Option<RoundTrip>,
+    /// Position in the ring buffer `recent_senders` that is overwritten next.
     pub(super) next_sender_slot: usize,
     pub(super) recent_senders: [Option<RecentSender>; RECENT_SENDERS_MAX],
 }
@@ -78,6 +87,7 @@ pub(super) struct RecentSender {
     pub(super) received_at: Instant,
 }
 
+/// A probe of the member `id`, which waits for an ack.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Probe {
     pub(super) to: Target,
@@ -90,6 +100,7 @@ pub(super) struct Probe {
     /// Time at which helpers are asked; `None` once they have been.
     pub(super) indirect_probe_at: Option<Instant>,
     pub(super) deadline: Instant,
+    /// Members that were asked to ping the target. The first `nack_count` of them have sent a nack.
     pub(super) helpers: Vec<NodeId>,
     pub(super) nack_count: u32,
 }
@@ -107,8 +118,10 @@ pub(super) struct Relays {
     pub(super) pending: VecDeque<Relay>,
 }
 
+/// A ping to `target` on behalf of `requester`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Relay {
+    /// Sequence number of this member's ping to the target.
     pub(super) sequence: u32,
     pub(super) requester: Target,
     pub(super) requester_sequence: u32,
@@ -205,9 +218,11 @@ pub(super) struct MassSuspicion {
 pub(super) struct RollCall {
     /// Start of the next round; `None` if there is no roll call.
     pub(super) next_round_at: Option<Instant>,
+    /// Number of the current round.
     pub(super) round: u32,
     /// Maximum suspicion timeout when the roll call began.
     pub(super) timeout: Duration,
+    /// `None` once no further members are called. Those that are silent are still followed up.
     pub(super) pass: Option<Pass>,
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
     pub(super) are_datagrams_blocked: bool,
@@ -220,9 +235,11 @@ pub(super) struct RollCall {
 /// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Pass {
+    /// Position of the entry that was read last.
     pub(super) position: usize,
     /// Distance between two positions. It is coprime to `index_bound`, so the pass visits each entry once.
     pub(super) stride: usize,
+    /// Number of entries in the table when the pass began, including free ones.
     pub(super) index_bound: usize,
     /// Number of entries that are still to be read.
     pub(super) remaining: usize,
@@ -230,6 +247,7 @@ pub(super) struct Pass {
     pub(super) answer_count: usize,
 }
 
+/// A member that has not answered the pings of a roll call.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Silence {
     /// Epoch of the member at the first ping. A higher one shows that it was alive later.
@@ -266,11 +284,12 @@ pub(super) struct RecentDeath {
 /// Timer for sending updates, and the buffers for datagrams.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Sender {
+    /// `None` while there is nothing to send.
     pub(super) next_gossip_at: Option<Instant>,
     pub(super) last_gossip_at: Instant,
-    /// Time since which no updates are queued.
+    /// Time since which no updates are queued; `None` while some are.
     pub(super) settled_since: Option<Instant>,
-    /// Time since which the queue is longer than a few datagrams.
+    /// Time since which the queue is longer than a few datagrams; `None` while it is shorter.
     pub(super) backlogged_since: Option<Instant>,
     /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
     pub(super) last_buffer: Option<Vec<u8>>,
@@ -285,7 +304,9 @@ pub(super) const PEER_CLASSES: usize = 32;
 /// Rate limit for datagrams and requests from peers, counted per period.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct RateLimit {
+    /// Number of datagrams from each class in this period. A request counts as the datagrams that it would fill.
     pub(super) cost_by_class: [u16; PEER_CLASSES],
+    /// Time of the last `Event::VersionMismatch`, which is emitted at most once per period.
     pub(super) mismatch_reported_at: Option<Instant>,
 }
 
@@ -344,15 +365,18 @@ pub(super) struct Syncing {
     pub(super) next_sync_at: Instant,
     /// Earliest start of the next comparison.
     pub(super) not_before: Instant,
+    /// Peers with which this member is comparing its table.
     pub(super) in_progress: Vec<Target>,
     pub(super) failed: VecDeque<FailedSync>,
     /// An unknown member was mentioned.
     pub(super) is_incomplete: bool,
     /// A datagram carried another membership hash, and the tables have not converged since.
     pub(super) has_disagreed: bool,
+    /// Number of consecutive datagrams that carried this member's own membership hash.
     pub(super) consecutive_matches: u32,
     /// Live members that another one considers dead, and that are to be notified.
     pub(super) accused: VecDeque<(NodeId, Epoch)>,
+    /// Accused members that were notified, in the order of their deadlines.
     pub(super) notified: VecDeque<Notice>,
 }
 
@@ -396,6 +420,7 @@ pub(super) struct CachedMetadata {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Joining {
     pub(super) seeds: Vec<Seed>,
+    /// Time of the next attempt; `None` unless this member is joining.
     pub(super) retry_at: Option<Instant>,
     pub(super) attempts: u32,
 }
@@ -403,6 +428,7 @@ pub(super) struct Joining {
 /// Timer for the attempts to reach dead members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Healing {
+    /// `None` while the timer is stopped.
     pub(super) next_attempt_at: Option<Instant>,
 }
 

@@ -46,6 +46,7 @@ impl TimeoutRange {
         TimeoutRange { min_ms: millis(timeout_min), max_ms: millis(timeout_max), confirmations }
     }
 
+    /// Returns the timeout after this many confirmations, by the formula in the module documentation.
     fn timeout(&self, confirmations: usize) -> Duration {
         let timeout_min = Duration::from_millis(self.min_ms.into());
         let timeout_max = Duration::from_millis(self.max_ms.into());
@@ -58,7 +59,7 @@ impl TimeoutRange {
     }
 }
 
-/// Number of simultaneous suspects from which an answer by one helps the others.
+/// Minimum number of simultaneous suspects at which an answer by one of them gives the others more time.
 const MANY_SUSPECTS: usize = 3;
 
 /// Returns the milliseconds from `started_at` to `until`, rounded up.
@@ -74,15 +75,16 @@ impl Suspicion {
         !has_enough && !self.accusers.contains(&accuser_hash)
     }
 
+    /// Returns the number of accusers after the first.
     fn confirmations(&self) -> usize {
         self.accusers.iter().filter(|accuser| **accuser != NO_ACCUSER).count().saturating_sub(1)
     }
 
+    /// Returns the time at which the suspicion times out. A grace period or a mass suspicion can postpone it.
     fn deadline(&self) -> Instant {
         let base_deadline = self.started_at + self.timeout_range.timeout(self.confirmations());
-        let extensions = [self.grace_until_ms, self.held_until];
-        let extensions = extensions.into_iter().flatten();
-        extensions
+        let earliest_timeouts_ms = [self.grace_until_ms, self.held_until].into_iter().flatten();
+        earliest_timeouts_ms
             .map(|millis| self.started_at + Duration::from_millis(millis.get().into()))
             .fold(base_deadline, Instant::max)
     }
@@ -127,6 +129,7 @@ fn hash_accuser(accuser: NodeId) -> u16 {
 }
 
 impl SuspicionSlab {
+    /// Slot of a member without a suspicion. It is beyond the end of `entries`.
     const NO_SLOT: u32 = u32::MAX;
 
     fn slot(&self, index: MemberIndex) -> Option<usize> {
@@ -164,11 +167,13 @@ impl SuspicionSlab {
 
     fn remove(&mut self, index: MemberIndex) -> Option<Suspicion> {
         let slot = self.slot(index)?;
+        // The last entry moves into the slot that becomes free.
         let freed_slot = core::mem::replace(&mut self.slots[index.as_usize()], Self::NO_SLOT);
         let (_, suspicion) = self.entries.swap_remove(slot);
         if let Some((moved_index, _)) = self.entries.get(slot) {
             self.slots[moved_index.as_usize()] = freed_slot;
         } else if self.entries.is_empty() {
+            // This releases the memory.
             self.entries = Vec::new();
         }
         Some(suspicion)
@@ -178,8 +183,10 @@ impl SuspicionSlab {
 /// Initial values of a suspicion.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Accusation {
+    /// The first accuser.
     pub(super) by: NodeId,
     pub(super) cause: Cause,
+    /// Failure domain of the suspect.
     pub(super) zone: u16,
     pub(super) timeout_range: TimeoutRange,
     /// Earliest timeout, if there is a mass suspicion.
@@ -260,15 +267,18 @@ impl Suspicions {
 
     /// Shortens a suspicion after another member reported the suspect dead.
     ///
-    /// The timeout becomes the shortest one, but the first such report leaves the suspect the time that it has
-    /// until `grace_until_ms`. It never extends a suspicion: after a crash, the suspicions of all members time out
-    /// one shortly after the other, and the first reports would delay all others. Returns whether this was the
-    /// first report.
+    /// The timeout becomes the shortest one, but the first such report leaves the suspect time until `grace_until`.
+    /// That grace period never ends after the previous deadline. After a crash, the suspicions of all members time
+    /// out shortly after each other, and the first reports would otherwise delay all later timeouts.
+    ///
+    /// Returns whether this was the first report.
     pub(super) fn shorten_on_dead_claim(&mut self, index: MemberIndex, grace_until: Instant) -> bool {
         let is_first_report = self.change(index, |suspicion| {
             let is_first_report = suspicion.grace_until_ms.is_none();
             let grace_ms = millis_until(suspicion.started_at, grace_until.min(suspicion.deadline()));
-            suspicion.grace_until_ms.get_or_insert(grace_ms);
+            if is_first_report {
+                suspicion.grace_until_ms = Some(grace_ms);
+            }
             suspicion.timeout_range.max_ms = suspicion.timeout_range.min_ms;
             is_first_report
         });
@@ -345,8 +355,9 @@ impl Suspicions {
     /// Gives all suspects time until at least `until`, once for each suspect.
     fn grant_grace_period(&mut self, until: Instant) {
         self.change_all(|suspicion| {
-            let grace_ms = millis_until(suspicion.started_at, until);
-            suspicion.grace_until_ms.get_or_insert(grace_ms);
+            if suspicion.grace_until_ms.is_none() {
+                suspicion.grace_until_ms = Some(millis_until(suspicion.started_at, until));
+            }
         });
     }
 
@@ -370,7 +381,7 @@ impl Swim {
         }
     }
 
-    /// Gives all suspects more time if the sender of a datagram is one of many.
+    /// Gives all suspects more time if there are many, and the sender of a datagram is one of them.
     pub(super) fn on_datagram_from(&mut self, id: NodeId) {
         if self.suspicions.len() >= MANY_SUSPECTS
             && let Some(index) = self.table.find(id)

@@ -37,7 +37,7 @@ use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::send::FirstItem;
 use super::state::{FailedSync, Notice, Purpose, Syncing};
-use super::table::{BUCKETS, MemberIndex};
+use super::table::{BUCKETS, MemberIndex, NO_RECORD_HASH};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::{to_u64, to_usize};
@@ -133,14 +133,14 @@ impl Swim {
     /// comparisons with others. A member that knows no live one has no other source, so it does not back off.
     fn may_sync_with(&self, peer: Target) -> bool {
         let is_same_peer = |other: &Target| other.id == peer.id;
-        let has_failed = !self.table.live().is_empty()
-            && self
-                .syncing
-                .failed
-                .iter()
-                .any(|failed| self.now < failed.backoff_until && is_same_peer(&failed.peer));
+        let is_backoff_for_peer =
+            |failed: &FailedSync| self.now < failed.backoff_until && is_same_peer(&failed.peer);
+        let is_backing_off =
+            !self.table.live().is_empty() && self.syncing.failed.iter().any(is_backoff_for_peer);
         let is_in_progress = self.syncing.in_progress.iter().any(is_same_peer);
-        !has_failed && !is_in_progress && self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX
+        // One comparison is reserved for those that this member starts on its own.
+        let has_capacity = self.syncing.in_progress.len() + 1 < IN_PROGRESS_MAX;
+        !is_backing_off && !is_in_progress && has_capacity
     }
 
     /// Compares tables with a random member at intervals, if recent datagrams had a different hash.
@@ -247,8 +247,9 @@ impl Swim {
                 EntryDiff::DeadHere(epoch) => accused.push((remote.id, epoch)),
             }
         }
+        // Add the live members of these buckets that the peer does not know.
         for bucket in buckets {
-            // What does not fit is compared next time, because the other side then starts at another bucket.
+            // Records that do not fit are sent in a later comparison, in which the peer starts at another bucket.
             if cards.len() >= ENTRIES_MAX {
                 break;
             }
@@ -274,14 +275,14 @@ impl Swim {
             return if remote.state.is_live() { EntryDiff::RemoteIsNewer } else { EntryDiff::NoAction };
         };
         if remote.id == self.config.id && remote.state == State::Left {
+            // The peer remembers that an earlier run of this member has left.
             self.start_later_generation(remote.epoch);
         }
         let (local_state, local_epoch) = self.state_and_epoch(index);
         let local_hash = self.table.record_hash(index);
         let remote_hash = remote.word;
-        // A hash of 0 means that the record for the epoch has not arrived.
-        let has_local_record = local_hash != 0;
-        let has_remote_record = remote_hash != 0;
+        let has_local_record = local_hash != NO_RECORD_HASH;
+        let has_remote_record = remote_hash != NO_RECORD_HASH;
         let do_records_differ = has_local_record && has_remote_record && remote_hash != local_hash;
         let is_disputed = remote.epoch == local_epoch && do_records_differ;
         if is_disputed && local_state.is_live() && remote.state.is_live() {
@@ -290,19 +291,23 @@ impl Swim {
             return EntryDiff::NoAction;
         }
         if remote.state == State::Left && peer.id == Some(remote.id) {
+            // The peer reports that it has left itself.
             self.apply_left(remote.id, remote.epoch, remote.id, None);
             return EntryDiff::NoAction;
         }
         let is_record_missing = remote.epoch == local_epoch && !has_local_record && has_remote_record;
         match (local_state.is_live(), remote.state.is_live()) {
+            // The member is live on both sides.
             (true, true) if is_record_missing => EntryDiff::RemoteIsNewer,
             (true, true) if remote.epoch > local_epoch => EntryDiff::RemoteIsNewer,
             (true, true) if remote.epoch < local_epoch => EntryDiff::LocalIsNewer(index),
+            // Only the peer considers it dead.
             (true, false) if remote.epoch >= local_epoch => {
                 self.accuse(remote.id, remote.epoch);
                 EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
+            // Only this member considers it dead.
             (false, true) if remote.epoch > local_epoch => EntryDiff::RemoteIsNewer,
             (false, true) => EntryDiff::DeadHere(local_epoch),
             (true, true) | (false, false) => EntryDiff::NoAction,
@@ -337,7 +342,8 @@ impl Swim {
         let should_gossip = cards.len() <= GOSSIPED_RECORDS_MAX;
         let mut dead_here = Vec::new();
         for card in cards.iter().take(RECEIVED_ENTRIES_MAX) {
-            self.apply_card(card, from == Some(card.record.id), should_gossip);
+            let is_first_hand = from == Some(card.record.id);
+            self.apply_card(card, is_first_hand, should_gossip);
             if let Some(index) = self.table.find(card.record.id)
                 && let (State::Dead | State::Left, epoch) = self.state_and_epoch(index)
             {
@@ -357,7 +363,9 @@ impl Swim {
     /// higher epoch.
     pub(super) fn accuse(&mut self, id: NodeId, epoch: Epoch) {
         if id == self.config.id {
-            self.handle_own_accusation(epoch, None, None);
+            let accuser_id = None;
+            let reply_to = None;
+            self.handle_own_accusation(epoch, accuser_id, reply_to);
             return;
         }
         let Some(index) = self.table.find(id) else { return };

@@ -27,6 +27,7 @@ const NOTICES_MAX: usize = 64;
 const RECENT_DEATHS_MAX: usize = 64;
 
 impl Tombstones {
+    /// Adds a tombstone. A member that `may_be_reachable` also counts as recently dead, so it still receives gossip.
     fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, expires_at: Instant, may_be_reachable: bool) {
         self.by_expiry.push_back(Tombstone { expires_at, id, epoch });
         if !may_be_reachable {
@@ -73,7 +74,9 @@ impl Swim {
         // A claim that another member passed on may be forged, with an epoch that the owner cannot exceed. So
         // it has to pass the stricter check.
         let known_epoch = known_index.map(|index| self.table.entry(index).epoch);
-        if !record.epoch.is_plausible(!is_first_hand, known_epoch, self.wall) || record.address.port() == 0 {
+        let is_hearsay = !is_first_hand;
+        let has_address = record.address.port() != 0;
+        if !record.epoch.is_plausible(is_hearsay, known_epoch, self.wall) || !has_address {
             self.stats.implausible += 1;
             return;
         }
@@ -98,6 +101,7 @@ impl Swim {
         }
     }
 
+    /// Stores the record of an accepted Alive claim, and emits the events for what has changed.
     fn store_record(&mut self, known_index: Option<MemberIndex>, record: &Record) -> MemberIndex {
         let now_seconds = self.now_seconds();
         let Some(index) = known_index else {
@@ -149,10 +153,12 @@ impl Swim {
         }
     }
 
+    /// Applies the claim of member `by` that `id` is a suspect. If `id` is this member, the refutation goes to `reply_to`.
     pub(super) fn apply_suspect(&mut self, id: NodeId, epoch: Epoch, by: NodeId, reply_to: Option<Target>) {
         if !self.admit_accusation(id, epoch, Some(by), reply_to) {
             return;
         }
+        // A member that is known only from a Dead or Left claim counts as unknown.
         let known_index = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
         let verdict =
             check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
@@ -203,6 +209,7 @@ impl Swim {
         TimeoutRange::new(timeout_min, timeout_max, confirmations)
     }
 
+    /// Applies a claim that `id` is dead. If `id` is this member, the refutation goes to `reply_to`.
     pub(super) fn apply_dead(&mut self, id: NodeId, epoch: Epoch, reply_to: Option<Target>) {
         if !self.admit_accusation(id, epoch, None, reply_to) {
             return;
@@ -246,6 +253,7 @@ impl Swim {
         true
     }
 
+    /// Applies a claim that `id` has left, which member `from` has sent.
     pub(super) fn apply_left(&mut self, id: NodeId, epoch: Epoch, from: NodeId, reply_to: Option<Target>) {
         if !self.admit_accusation(id, epoch, None, reply_to) {
             return;
@@ -393,6 +401,7 @@ impl Swim {
         let Tombstone { id, epoch, .. } =
             self.tombstones.by_expiry.pop_front().expect("the caller has seen a tombstone");
         let Some(index) = self.table.find(id) else { return };
+        // The tombstone is outdated if the member has rejoined, or has another epoch by now.
         if self.table.entry(index).state.is_live() || self.table.entry(index).epoch != epoch {
             return;
         }

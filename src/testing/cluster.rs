@@ -29,7 +29,7 @@ use crate::quic::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for which a shutdown waits until the nodes have hashed their states.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between two checks while it waits.
+/// Interval between two checks while a call waits for the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster of real nodes for a `#[tokio::test]`.
@@ -86,7 +86,7 @@ pub struct TestCluster {
     /// A start in progress. It continues if the call that has begun it is cancelled.
     pending_start: Option<PendingStart>,
     external_clients: Mutex<Vec<WeakClient>>,
-    /// Whether a divergence has yet to fail the test.
+    /// Whether a divergence fails the test. This is `false` if divergence is allowed, and after the replicas were checked.
     pub(super) must_check_replicas: bool,
 }
 
@@ -147,7 +147,7 @@ impl TestCluster {
     #[must_use = "a node stops when it is dropped"]
     #[track_caller]
     pub fn take(&mut self, id: u64) -> RaftNode {
-        // This explains why the node is missing, if it is.
+        // If the node is missing, this panics with the reason.
         let _ = self.node(id);
         self.processes.get_mut(&id).and_then(|process| process.node.take()).expect("the node is there")
     }
@@ -326,12 +326,13 @@ impl TestCluster {
         self.finish_start().await
     }
 
+    /// Waits for the start in progress, if there is one, and adds its process to the cluster.
     async fn finish_start(&mut self) -> Result<(), TestClusterError> {
         let Some(pending_start) = &mut self.pending_start else { return Ok(()) };
         let id = pending_start.id;
-        let start_result = (&mut pending_start.task).await;
+        let join_result = (&mut pending_start.task).await;
         self.pending_start = None;
-        let process = match start_result {
+        let process = match join_result {
             Ok(start_result) => start_result?,
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
             Err(_) => return Err(TestClusterError::Node { id, error: RaftNodeError::Cancelled }),
@@ -375,14 +376,15 @@ impl TestCluster {
 
     /// Reports a divergence once.
     fn check_replicas(&mut self) -> Result<(), TestClusterError> {
-        let is_checked = core::mem::take(&mut self.must_check_replicas);
+        let must_check = self.must_check_replicas;
+        self.must_check_replicas = false;
         match self.settings.replicas.divergence() {
-            Some(description) if is_checked => Err(TestClusterError::Diverged { what: description }),
+            Some(description) if must_check => Err(TestClusterError::Diverged { what: description }),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Waits until the cluster can do without a node that is gone.
+    /// Waits for a leader if the remaining nodes are a quorum, and makes the clients drop their connections to the lost node.
     async fn wait_for_failover(&self, lost_id: u64) -> Result<(), TestClusterError> {
         if self.has_quorum() {
             self.leader().await?;

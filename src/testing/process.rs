@@ -77,7 +77,7 @@ impl Process {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        // The driver holds the sender.
+        // `has_changed` fails once the driver has ended and dropped the sender of this channel.
         self.watched.leadership.has_changed().is_ok()
     }
 

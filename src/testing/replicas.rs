@@ -16,13 +16,13 @@ use crate::node::{Event, Fingerprint, Lineage, Node, NotReady, Output};
 /// Number of fingerprints that are kept. A node that is further behind is compared at later ones.
 const FINGERPRINTS_MAX: usize = 10_000;
 
-/// What the nodes of one test have computed. Clones refer to the same.
+/// The fingerprints that the nodes of one test have reported. Clones share them.
 #[derive(Clone, Default)]
 pub struct Replicas(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The first report of each subject, by the index at which that ends.
+    /// The first report of each subject, by the last log index that its fingerprint covers.
     reports: SortedMap<(LogIndex, Subject), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
     is_hash_pending: SortedMap<NodeId, bool>,
@@ -32,6 +32,7 @@ struct State {
 /// What a comparison is about.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum Subject {
+    /// The answers to the entries after this index.
     AnswersAfter(LogIndex),
     /// A node that has restored a snapshot has another range of answers, but must have the same state.
     State,
@@ -106,7 +107,8 @@ struct Reporter {
     replicas: Replicas,
     node: NodeId,
     reported_fingerprints: Vec<Fingerprint>,
-    /// What the node has found itself. It may be only the order of a `HashMap`.
+    /// The last difference that the node itself has reported. It counts only once the node is not ready because of it,
+    /// since it may be only the order of a `HashMap`.
     difference: Option<String>,
 }
 

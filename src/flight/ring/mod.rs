@@ -35,6 +35,7 @@ enum StoredStep<'a> {
     Timeout(Instant),
     Output(Digest),
     Settled,
+    /// A value that the state machine has returned.
     Said(Said),
     /// A snapshot was built. Its state is stored outside of the steps.
     Built(Instant),
@@ -48,6 +49,7 @@ const BLOCK_BYTES: usize = 256 * 1024;
 /// A single buffer would have to grow while the node runs, and copying megabytes would stall the node.
 #[derive(Debug, Default)]
 struct Blocks {
+    /// Full blocks, the oldest first.
     sealed: Vec<Vec<u8>>,
     current: Vec<u8>,
     /// Empty blocks, which will be used again.
@@ -59,6 +61,7 @@ struct Blocks {
 impl Blocks {
     fn push(&mut self, step: &StoredStep<'_>) {
         if self.current.len() >= BLOCK_BYTES {
+            // The last step of a block exceeds `BLOCK_BYTES`, so the block gets a quarter more capacity.
             let next_block = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
             self.sealed.push(core::mem::replace(&mut self.current, next_block));
         }
@@ -89,7 +92,7 @@ impl Blocks {
 /// An image of the node, and the steps that followed.
 #[derive(Debug)]
 struct Half {
-    /// An image has kilobytes, and an optional half is moved after every step.
+    /// State of the node when this half began. It is boxed, because it has kilobytes and halves are moved often.
     image: Box<Image>,
     steps: Blocks,
     /// States of the snapshots that the node built, in order.
@@ -113,6 +116,7 @@ pub struct Ring {
     payloads: Payloads,
     key: Key,
     digester: Digester,
+    /// `None` until the newer half has filled up, and after the older one was dropped early.
     older: Option<Half>,
     /// `None` until an image was taken, which is only possible when the node has no further output.
     newer: Option<Half>,
@@ -126,7 +130,7 @@ pub struct Ring {
     must_restart: bool,
     /// Whether a part of a snapshot has arrived since the last snapshot was saved.
     has_received_chunk: bool,
-    /// Halves that were dropped last.
+    /// Halves that are no longer needed, until [`Ring::take_discarded`] or the next rotation removes them.
     discarded_halves: Vec<Half>,
 }
 
@@ -194,7 +198,8 @@ impl Ring {
             // A snapshot that the node built itself shares its memory with the recorded state.
             let is_built_locally =
                 self.shared_snapshots.iter().any(|state| shares_memory(state, &snapshot.state));
-            // So does a large snapshot that it has assembled from chunks, all of which earlier images would keep.
+            // A large snapshot that the node has assembled from chunks can share that memory, too. So a received chunk
+            // counts as well: earlier images would keep all of them.
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
             let is_from_leader = !is_built_locally || has_received_chunk;
             if is_from_leader && self.payloads == Payloads::Hashed {
@@ -231,6 +236,7 @@ impl Ring {
                 self.newer = None;
             }
         }
+        // An older half that holds a released snapshot is dropped early, once both halves exceed the size of the ring.
         let capacity_left = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
         let is_overfull = |older: &mut Half| older.released_bytes > 0 && older.bytes() > capacity_left;
         if let Some(older) = self.older.take_if(is_overfull) {
@@ -295,6 +301,7 @@ impl Ring {
         }
         let previous_chunk_bytes =
             core::mem::replace(&mut self.received_chunk_bytes, node.snapshot_bytes_received());
+        // If the count has fallen, the node has released the chunks of the snapshot that it was receiving.
         let released_chunk_bytes =
             if self.received_chunk_bytes < previous_chunk_bytes { previous_chunk_bytes } else { 0 };
         state_bytes.saturating_add(to_usize(released_chunk_bytes))
@@ -327,6 +334,7 @@ impl Ring {
 /// Takes an image of the node for a new half; returns `None` if that is not possible now.
 fn start_half<S>(node: &Node<S>) -> Option<Half> {
     let image = Box::new(node.image()?);
+    // From now on, the node captures the return values of its state machine.
     node.overhear();
     Some(Half { image, steps: Blocks::default(), built_snapshots: Vec::new(), released_bytes: 0 })
 }

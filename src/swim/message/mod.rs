@@ -129,6 +129,7 @@ impl Kind {
 /// Header of a datagram.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Header {
+    /// Tag of the sender's cluster, from [`tag_of`].
     pub(super) cluster: [u8; 4],
     pub(super) kind: Kind,
     /// The sender has had no updates to send for a while.
@@ -138,7 +139,9 @@ pub(super) struct Header {
     pub(super) source: NodeId,
     pub(super) source_epoch: Epoch,
     pub(super) source_boot: u32,
+    /// The intended receiver. `None` means any member at the address.
     pub(super) destination: Option<NodeId>,
+    /// Number that matches a response with its ping.
     pub(super) sequence: u32,
     pub(super) membership_hash: u64,
 }
@@ -243,7 +246,9 @@ impl<'a> Datagram<'a> {
 /// updates.
 pub(super) struct Updates<'a> {
     reader: Reader<'a>,
+    /// Generation of the sender. Those in the updates are encoded as differences from it.
     generation: u32,
+    /// Number of updates that may still be read, of [`UPDATES_MAX`].
     remaining: usize,
 }
 
@@ -363,6 +368,7 @@ impl<'a> Reader<'a> {
             kind: if major == MAJOR_VERSION {
                 kind.ok_or(Malformed::Kind)?
             } else {
+                // Of another major version, only `VersionMismatch` is read. Any other kind leads to the same rejection.
                 kind.unwrap_or(Kind::Gossip)
             },
             is_settled: flags & FLAG_SETTLED != 0,
@@ -412,6 +418,7 @@ impl<'a> Reader<'a> {
                 let metadata_version = self.varint()?;
                 let has_metadata = metadata_version > 0;
                 let metadata_hash = if has_metadata { u32::from_le_bytes(self.array()?) } else { 0 };
+                // Inline metadata takes the rest of the update.
                 let metadata = (has_metadata && !self.rest.is_empty()).then_some(self.rest);
                 let record = Record { id, epoch, address, boot, zone, metadata_version, metadata_hash };
                 Update::Alive { record, metadata }
@@ -442,6 +449,7 @@ fn unzigzag(value: u32) -> u32 {
 pub(super) struct Writer {
     bytes: Vec<u8>,
     bytes_max: usize,
+    /// Generation of the sender. Those in the updates are encoded as differences from it.
     generation: u32,
     update_count: usize,
 }
@@ -450,6 +458,7 @@ impl Writer {
     /// Begins a datagram of at most `bytes_max` bytes in the buffer `bytes`, whose content is discarded.
     pub(super) fn begin(mut bytes: Vec<u8>, bytes_max: usize, header: &Header, body: Body) -> Writer {
         bytes.clear();
+        // The offsets are those in the module documentation. The byte after the header is the length of the body.
         bytes.resize(HEADER_BYTES + 1, 0);
         let head: &mut [u8; HEADER_BYTES + 1] = bytes.first_chunk_mut().expect("it was just made so long");
         head[..2].copy_from_slice(&MAGIC);
@@ -492,11 +501,15 @@ impl Writer {
         let start = self.bytes.len();
         // The kind and the length are filled in below.
         self.bytes.extend_from_slice(&[0, 0]);
+        let payload_start = self.bytes.len();
         let kind = self.update(update);
-        let length = self.bytes.len() - start - 2;
-        let Ok(length) = u8::try_from(length) else { return self.discard_update(start) };
+        let Ok(length) = u8::try_from(self.bytes.len() - payload_start) else {
+            self.bytes.truncate(start);
+            return false;
+        };
         if self.bytes.len() > self.bytes_max {
-            return self.discard_update(start);
+            self.bytes.truncate(start);
+            return false;
         }
         self.bytes[start] = kind;
         self.bytes[start + 1] = length;
@@ -507,12 +520,6 @@ impl Writer {
     /// Returns the finished datagram.
     pub(super) fn finish(self) -> Vec<u8> {
         self.bytes
-    }
-
-    /// Drops an update that does not fit, and returns `false` as the result of [`push`](Self::push).
-    fn discard_update(&mut self, start: usize) -> bool {
-        self.bytes.truncate(start);
-        false
     }
 
     /// Writes the payload of an update, and returns its kind.
@@ -568,6 +575,7 @@ impl Writer {
 
     fn address(&mut self, address: SocketAddr) {
         let compact = CompactAddress::of(address);
+        // An IPv4 address is the last four bytes of its mapped form.
         let ip = if address.is_ipv6() { &compact.ip[..] } else { &compact.ip[12..] };
         self.bytes.extend_from_slice(ip);
         self.bytes.extend_from_slice(&compact.port.to_le_bytes());

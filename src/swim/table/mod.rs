@@ -48,7 +48,12 @@ const BUCKET_CACHE_ENTRIES_MIN: usize = 512;
 /// Number of cells of the smallest hash table. The number is always a power of two.
 const CELLS_MIN: usize = 16;
 
-/// Position of a member's entry in the table.
+/// Failure domain of a member that has none.
+const NO_ZONE: u16 = 0;
+/// Record hash of a member whose record for its current epoch has not arrived.
+pub(super) const NO_RECORD_HASH: u32 = 0;
+
+/// Position of a member's entry in the table. It is stored plus one, so that an `Option` of it needs no more space.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) struct MemberIndex(NonZeroU32);
 
@@ -87,6 +92,7 @@ pub(super) struct Entry {
     /// The epoch is known only from an accusation. The record that belongs to it has not arrived, and the other
     /// fields are from an earlier one.
     pub(super) is_record_outdated: bool,
+    /// Boot number of the member's process.
     pub(super) boot: u32,
     /// Time of the last change of state, in seconds of the driver's time.
     pub(super) since: u32,
@@ -101,6 +107,7 @@ impl Entry {
             host: ip_tail_of(address),
             port: address.port,
             state,
+            // Port 0 marks a member that is known only from a Dead or Left claim.
             is_record_outdated: address.port == 0,
             boot: record.boot,
             since: now_seconds,
@@ -118,7 +125,7 @@ impl Entry {
     }
 }
 
-/// The part of a member's record that is the same for all members of many clusters.
+/// The part of a member's record that needs storing only in clusters with IPv6, failure domains or metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Details {
     /// First twelve bytes of the IP address.
@@ -131,8 +138,9 @@ struct Details {
 impl Details {
     /// Details of a member with an IPv4 address, without a failure domain and without metadata.
     const DEFAULT: Details = Details {
+        // The prefix of an IPv4-mapped IPv6 address.
         network: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff],
-        zone: 0,
+        zone: NO_ZONE,
         metadata_version: 0,
         metadata_hash: 0,
     };
@@ -157,16 +165,21 @@ pub(super) struct Table {
     entries: Vec<Entry>,
     /// Details by index. Members beyond the end have [`Details::DEFAULT`].
     details: Vec<Details>,
+    /// Entries of removed members, for reuse.
     free_indexes: Vec<MemberIndex>,
+    /// Hash table from the ID of a member to its index.
     cells: Vec<Option<MemberIndex>>,
+    /// Other members that are alive or suspect, in probe order.
     live: Vec<MemberIndex>,
     /// Number of members at the front of `live` that are not yet probed in this round.
     unprobed_count: usize,
+    /// Members that are dead or have left.
     dead: Vec<MemberIndex>,
     /// Position of each member in `live` or `dead`, by index.
     positions: Vec<u32>,
     /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
     count_by_zone: SortedMap<u16, usize>,
+    /// The membership hash.
     hash: u64,
     /// Hash of each bucket. Empty in a small table.
     buckets: Vec<u64>,
@@ -191,7 +204,8 @@ impl Table {
             buckets: Vec::new(),
             work: Cell::new(0),
         };
-        table.entries.push(Entry::of(own, State::Alive, 0));
+        let now_seconds = 0;
+        table.entries.push(Entry::of(own, State::Alive, now_seconds));
         table.set_details(MemberIndex::OWN, Details::of(own));
         table.add_to_cells(MemberIndex::OWN);
         table.toggle_in_hash(MemberIndex::OWN);
@@ -230,7 +244,7 @@ impl Table {
 
     /// Returns the number of live members in a failure domain, without this one.
     pub(super) fn zone_size(&self, zone: u16) -> usize {
-        if zone == 0 {
+        if zone == NO_ZONE {
             return self.live.len() - self.count_by_zone.values().sum::<usize>();
         }
         self.count_by_zone.get(&zone).copied().unwrap_or_default()
@@ -316,14 +330,14 @@ impl Table {
             && self.compact_address(index) != CompactAddress::of(record.address)
     }
 
-    /// Returns a hash of the record that belongs to the current epoch; 0 if that record has not arrived.
+    /// Returns a hash of the record that belongs to the current epoch, or [`NO_RECORD_HASH`] if that record has not arrived.
     ///
     /// Members of different versions compare these hashes, so the computation never changes.
     pub(super) fn record_hash(&self, index: MemberIndex) -> u32 {
         let entry = &self.entries[index.as_usize()];
         let details = self.details(index);
         if entry.is_record_outdated {
-            return 0;
+            return NO_RECORD_HASH;
         }
         let ip = self.compact_address(index).ip;
         let (halves, _) = ip.as_chunks::<8>();
@@ -332,7 +346,7 @@ impl Table {
         let process = u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
         let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
         let mixed = [ip_front, ip_back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
-        u32::try_from(mixed >> 32).expect("the upper half fits").max(1)
+        u32::try_from(mixed >> 32).expect("the upper half fits").max(NO_RECORD_HASH + 1)
     }
 
     pub(super) fn find(&self, id: NodeId) -> Option<MemberIndex> {
@@ -516,7 +530,7 @@ impl Table {
         if !self.buckets.is_empty() {
             assert_eq!(self.buckets, self.compute_buckets(), "the buckets make up the membership hash");
         }
-        let in_zones = self.live.iter().filter(|index| self.zone(**index) != 0).count();
+        let in_zones = self.live.iter().filter(|index| self.zone(**index) != NO_ZONE).count();
         assert_eq!(
             in_zones,
             self.count_by_zone.values().sum::<usize>(),
@@ -578,6 +592,7 @@ impl Table {
         push(&mut self.live, index);
         let last = self.live.len() - 1;
         self.set_position(index, last);
+        // The member is probed in this round if its random position falls into the unprobed part.
         if random_below(rng, self.live.len()) <= self.unprobed_count {
             self.swap_live(last, self.unprobed_count);
             self.unprobed_count += 1;
@@ -586,6 +601,7 @@ impl Table {
         self.add_to_zone(self.zone(index));
     }
 
+    /// Removes a member from `live` or `dead`. The unprobed members stay at the front of `live`.
     fn remove_from_list(&mut self, index: MemberIndex) {
         let mut position = self.position(index);
         if !self.entry(index).state.is_live() {
@@ -606,7 +622,7 @@ impl Table {
     }
 
     fn add_to_zone(&mut self, zone: u16) {
-        if zone != 0 {
+        if zone != NO_ZONE {
             *self.count_by_zone.entry(zone).or_default() += 1;
         }
     }
@@ -670,6 +686,7 @@ impl Table {
         self.cells[gap] = None;
     }
 
+    /// Doubles the hash table, and adds all entries to it.
     fn grow_cells(&mut self) {
         self.cells = vec![None; self.cells.len() * 2];
         for position in 0..self.entries.len() {
