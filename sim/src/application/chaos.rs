@@ -25,6 +25,7 @@ pub(super) struct Chaos {
     fault_time_max_ms: u64,
     /// Time in the plan at which the next call begins.
     next_period_begins_at: u64,
+    /// Number of calls so far, which is also the number of the latest period.
     period_count: u64,
     active_periods: Vec<Period>,
 }
@@ -34,7 +35,7 @@ struct Period {
     number: u64,
     /// Time of the run at which it has begun.
     started_at: u64,
-    /// Its part of the plan.
+    /// The times of the plan that it covers.
     plan_range: Range<u64>,
     /// `None` if the faults come from a given plan.
     generator: Option<FaultGenerator>,
@@ -92,6 +93,7 @@ impl Chaos {
         if let Some(text) = journal.with_plan(|plan| plan.describe_history()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
+        // Lower the history for watches while the faults last, if the plan says so.
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
         lock(limits).change(Knobs::from_iter(history_knob));
         self.context.messages.set_backoff(true);

@@ -36,16 +36,18 @@ const WINDOW_BYTES: usize = 256 * 1024;
 const SEGMENT_BYTES_MAX: usize = 8 * 1024;
 /// Bytes of a segment that the timeline shows.
 const PREVIEW_BYTES: usize = 60;
-/// Times after which Linux gives up an attempt to connect, and a segment, in milliseconds.
+/// Time after which Linux gives up an attempt to connect, in milliseconds.
 const CONNECT_TIMEOUT_MS: u64 = 127_000;
+/// Time after which Linux stops retransmitting a segment, in milliseconds.
 const SEND_TIMEOUT_MS: u64 = 900_000;
 /// The ports of sockets that do not choose one.
 const EPHEMERAL_PORTS: core::ops::Range<u16> = 32_768..61_000;
 
-/// Identifies a socket or a listener. Those of one host are adjacent, in the order of their creation.
+/// Identifies a socket or a listener. IDs sort by host, and then in the order of creation.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct SocketId {
     pub(super) host: u64,
+    /// Counts the sockets and listeners of all hosts, from 1.
     number: u64,
 }
 
@@ -57,6 +59,7 @@ pub(super) struct Endpoint {
     pub(super) peer: SocketAddr,
 }
 
+/// The TCP stack of all hosts. Clones share it.
 #[derive(Clone)]
 pub(super) struct Connections {
     messages: Messages,
@@ -69,13 +72,17 @@ struct Table {
     last_socket_number: u64,
     /// For each host, the number of the last socket before its latest power loss.
     last_socket_before_power_loss: SortedMap<u64, u64>,
+    /// The ephemeral port that was allocated last, on any host.
     last_port: u16,
+    /// Decides where writes are split.
     rng: Stream,
 }
 
 struct Listener {
     address: SocketAddr,
+    /// Established connections that the program has not accepted yet.
     backlog: VecDeque<Endpoint>,
+    /// The tasks that wait in `accept`.
     wakers: Vec<Waker>,
 }
 
@@ -89,20 +96,21 @@ struct Socket {
     bytes_unread_by_peer: usize,
     /// Number of segments that it has received in order.
     next_receive_sequence: u64,
-    /// Segments that have overtaken others.
+    /// Segments that have overtaken others, by sequence number.
     out_of_order: SortedMap<u64, Segment>,
     receive_buffer: VecDeque<Bytes>,
     has_sent_fin: bool,
     has_received_fin: bool,
-    /// Whether its process no longer has it.
+    /// Whether the program has dropped the socket, or its process has ended.
     is_closed: bool,
+    /// The first error of the connection. All later writes return it, and so do reads that would have to wait.
     error: Option<ErrorKind>,
     read_waker: Option<Waker>,
     write_waker: Option<Waker>,
 }
 
 enum Segment {
-    /// The listener has accepted the connection.
+    /// TCP's SYN-ACK: the listener has put the connection into its backlog.
     Accept,
     Data(Bytes),
     Fin,
@@ -117,7 +125,9 @@ struct Packet {
 }
 
 enum Content {
+    /// TCP's SYN.
     Connect {
+        /// The host that has the address `destination`.
         host: u64,
         source: SocketAddr,
         destination: SocketAddr,
@@ -127,7 +137,7 @@ enum Content {
         sequence: u64,
         segment: Segment,
     },
-    /// The socket or the listener does not exist.
+    /// A reset outside of the sequence of segments: the socket or the listener that `to` has addressed does not exist.
     Refusal {
         to: SocketId,
     },
@@ -232,6 +242,7 @@ impl Connections {
         let mut table = lock(&self.table);
         // TCP keeps no boundaries between writes, so even a short one may arrive in two chunks.
         let is_split = table.rng.chance(1, 16);
+        // A split at 0 leaves the head empty, so the write stays whole.
         let split_at = if is_split { below(&mut table.rng, bytes.len() + 1) } else { 0 };
         let socket = table.live_socket_mut(id)?;
         if let Some(error) = socket.error {
@@ -265,7 +276,10 @@ impl Connections {
         self.close_in_table(&mut lock(&self.table), id);
     }
 
-    /// Closes all sockets of a host in the order of their creation, which tokio does not keep when it drops tasks.
+    /// Ends all sockets of a host.
+    ///
+    /// If only the process ends, this closes them in the order of their creation, because tokio drops tasks in an order that
+    /// no seed controls. After a power loss, they vanish without sending anything.
     pub(super) fn end_process(&self, host: u64, cut: Cut) {
         let mut table = lock(&self.table);
         if cut == Cut::Killed {
@@ -298,7 +312,8 @@ impl Connections {
         } else {
             self.reset(id, socket, ErrorKind::ConnectionAborted);
         }
-        // A closed socket stays while its peer can send, so that its reset follows its data.
+        // A closed socket stays in the table while its peer can send. It answers further data with a reset that has a sequence
+        // number, and therefore cannot overtake the data that the socket has sent.
         let peer = socket.peer;
         let peer_socket = peer.and_then(|peer| table.sockets.get(&peer));
         let can_peer_send = peer_socket.is_some_and(|peer_socket| !peer_socket.is_closed);
@@ -366,9 +381,9 @@ impl Connections {
 
     fn on_segment(&self, from: SocketId, to: SocketId, sequence: u64, segment: Segment) {
         let mut table = lock(&self.table);
-        let has_sender = table.sockets.contains_key(&from);
+        let sender_exists = table.sockets.contains_key(&from);
         let Some(socket) = table.sockets.get_mut(&to) else {
-            if has_sender && !matches!(segment, Segment::Reset) {
+            if sender_exists && !matches!(segment, Segment::Reset) {
                 self.send(to, Content::Refusal { to: from });
             }
             return;
@@ -414,7 +429,7 @@ impl Payload for Packet {
         match self.content {
             Content::Connect { .. } => !table.sockets.contains_key(&self.from),
             Content::Segment { .. } => table.predates_power_loss(self.from),
-            // The peer's next segment would cause another refusal.
+            // Retransmitting a refusal does no harm: the peer's next segment would cause another one anyway.
             Content::Refusal { .. } => false,
         }
     }
@@ -424,7 +439,7 @@ impl Payload for Packet {
         let mut table = lock(&connections.table);
         let Some(socket) = table.sockets.get_mut(&from) else { return };
         socket.fail(ErrorKind::TimedOut);
-        // The stream has a gap, so its end would never reach the peer.
+        // The lost segment leaves a gap in the stream, so the FIN of a closed socket would never be processed. Reset the peer.
         if socket.is_closed
             && let Content::Segment { to, .. } = content
         {
@@ -475,6 +490,7 @@ impl Table {
         self.listeners.get_mut(&id)
     }
 
+    /// Returns a socket that has not been closed.
     fn live_socket_mut(&mut self, id: SocketId) -> io::Result<&mut Socket> {
         match self.sockets.get_mut(&id) {
             Some(socket) if !socket.is_closed => Ok(socket),
@@ -491,7 +507,7 @@ impl Table {
 }
 
 impl Listener {
-    /// Checks whether it is bound to the interface of `destination`.
+    /// Checks whether the listener is bound to all interfaces, or to that of `destination`: the loopback or the network.
     fn is_bound_to_interface_of(&self, destination: SocketAddr) -> bool {
         let ip = self.address.ip();
         ip.is_unspecified() || ip.is_loopback() == destination.ip().is_loopback()

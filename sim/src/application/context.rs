@@ -19,7 +19,7 @@ use super::hooks::catch_panics;
 use super::journal::Journal;
 use super::kernel::Kernel;
 use super::messages::Messages;
-use super::settings::ip_address;
+use super::settings::{ANY_PORT, ISSUER, ip_address};
 use super::system::{InstallSystem, System};
 use crate::cluster::app::LimitsByIndex;
 use crate::cluster::world::hosts::pause::PauseGate;
@@ -33,18 +33,22 @@ thread_local! {
 }
 
 pub(super) struct Context {
+    /// The seed, the network, the active faults and the checkers, as in the turmoil world.
     pub(super) site: Site,
     pub(super) journal: Arc<Journal>,
     pub(super) messages: Messages,
     pub(super) connections: Connections,
-    /// The lowered limits of all state machines.
+    /// Limits of all state machines that the random faults lower, such as the history for watches.
     pub(super) limits: Arc<Mutex<LimitsByIndex>>,
+    /// Compares the state machines of the nodes, to detect divergence.
     pub(super) replicas: Replicas,
     /// The hosts by number. Host 0 runs the test.
     kernels: Mutex<Vec<Arc<Kernel>>>,
     /// Number of clients and gossip members so far. Each has its own random numbers.
     endpoint_count: AtomicU64,
+    /// The clocks and the entropy for the crate `rivven-seeded-std`.
     system: System,
+    /// `None` unless the test uses that crate.
     install_system: Option<InstallSystem>,
 }
 
@@ -155,7 +159,7 @@ impl Context {
             "a client needs a cluster: pass the number of its nodes to `Simulation::new`"
         );
         let host = self.journal.host();
-        let environment = self.environment(host, 0).expect("a host has a free port");
+        let environment = self.environment(host, ANY_PORT).expect("a host has a free port");
         let addresses = (1..=node_count).map(|node| Names::default().own(node).name()).collect();
         let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
         Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")
@@ -164,10 +168,10 @@ impl Context {
 
 /// Returns the credentials of a caller.
 ///
-/// Only the first run of a program issues them. That creates `HashMap`s, which changes the keys of all later ones on the same
-/// thread, so it happens on another one.
+/// Credentials are cached, so only the first run issues them. Issuing creates `HashMap`s, which changes the hash keys of all later
+/// maps on the same thread. It happens on another thread, so that the first run does not differ from the others.
 pub(super) fn credentials(caller: Caller) -> Credentials {
-    std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, 0)).join())
+    std::thread::scope(|scope| scope.spawn(|| identities::credentials(caller, ISSUER)).join())
         .expect("the simulator's authority issues any certificate")
 }
 

@@ -23,8 +23,8 @@ thread_local! {
 
 /// Sends the `tracing` events of this thread to its journal, until the result is dropped.
 pub(super) fn collect_events() -> DefaultGuard {
-    // While there is only one dispatcher, `tracing` disables a call site for good if a thread without it gets there first. That
-    // thread may belong to any other test.
+    // The second dispatcher is never used, but must exist. While there is only one, `tracing` permanently disables a call site if a
+    // thread without a dispatcher gets there first. That thread may belong to any other test.
     static DISPATCHERS: LazyLock<[Dispatch; 2]> =
         LazyLock::new(|| [Dispatch::new(Collector), Dispatch::new(Collector)]);
     dispatcher::set_default(&DISPATCHERS[0])
@@ -37,7 +37,7 @@ enum EventSource {
     /// A crate that the application has from a registry, such as an HTTP server.
     Library,
     Node,
-    /// A crate below the node.
+    /// The simulator, or a crate that the node uses, such as quinn.
     Transport,
 }
 
@@ -114,9 +114,9 @@ impl Subscriber for Collector {
         if journal.is_quiet() {
             return;
         }
-        let mut event_text = EventText::default();
-        event.record(&mut event_text);
-        let event_text = format!("{}{}", event_text.message, event_text.fields);
+        let mut visitor = EventText::default();
+        event.record(&mut visitor);
+        let event_text = format!("{}{}", visitor.message, visitor.fields);
         let level = event.metadata().level();
         if EventSource::of(event.metadata()) == EventSource::Node {
             let lane = if let Lane::Application(host) = actor { Lane::Node(host) } else { actor };
@@ -204,7 +204,7 @@ struct EventText {
 
 impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // A value that fails to format itself leaves the rest of the event.
+        // If a value fails to format itself, the rest of the event is still recorded.
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             name => write!(self.fields, " {name}={value:?}"),

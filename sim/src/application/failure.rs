@@ -19,9 +19,11 @@ use crate::kit::report::{Caption, Verdict, html};
 pub struct Failure {
     seed: u64,
     trace_hash: u64,
+    /// The shrunk plan, as JSON.
     plan: String,
     timeline: Option<PathBuf>,
     log: Option<PathBuf>,
+    /// The complete explanation.
     text: String,
 }
 
@@ -102,7 +104,9 @@ impl Failure {
         }
     }
 
-    /// Explains that no seed has reached some situations. `plan` has the first seed.
+    /// Explains that no seed has reached some situations. Returns `None` if all were reached.
+    ///
+    /// `plan` is the empty plan of the first seed, which the failure names.
     pub(super) fn of_unreached_situations(summary: &Summary, plan: &Plan) -> Option<Failure> {
         let unreached_situations = summary.tally.situations.iter().filter(|situation| situation.seeds == 0);
         let texts = Vec::from_iter(unreached_situations.map(|situation| format!("{:?}", situation.text)));

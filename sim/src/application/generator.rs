@@ -31,8 +31,14 @@ use crate::kit::faults::bursts::{self, collide};
 use crate::kit::faults::{Fault, FaultKind, Window, WorldKind};
 use crate::kit::runtime::choice::pick;
 
-/// The lengths of short faults.
-const SHORT_LENGTHS: [Range<u64>; 4] = [5..150, 150..2000, 2000..6000, 4000..10_000];
+/// The lengths of the shortest faults.
+const BRIEF_LENGTHS: Range<u64> = 5..150;
+/// The lengths of short faults. Each range is equally likely.
+const SHORT_LENGTHS: [Range<u64>; 4] = [BRIEF_LENGTHS, 150..2000, 2000..6000, 4000..10_000];
+/// The time between the end of a long fault and the next one.
+const LONG_FAULT_GAPS: Range<u64> = 4000..12_000;
+/// Shortest time between the starts of two short faults.
+const SHORT_GAP_MIN: u64 = 50;
 /// A length that outlasts a lease or a request of 10 s, and the failover after it.
 const LEASE_OUTLASTING_LENGTH: u64 = 14_000;
 /// A length that outlasts the 30 s for which a producer retries.
@@ -41,7 +47,10 @@ const RETRY_OUTLASTING_LENGTH: u64 = 36_000;
 const STARTUP_TIME: u64 = 2500;
 /// Longest time for which a long fault waits until a host is busy. A lease of 10 s expires within it.
 const BUSY_HOST_TIMEOUT: u64 = 12_000;
-/// Shortest fault that a takeover ends. A pause of this length takes effect at the same time as a longer one.
+/// Shortest length to which a takeover shortens a fault.
+///
+/// A pause takes effect after at most `min(PAUSE_DELAY_MAX_MS, length / 4)`. From this length on, that delay is constant, so a
+/// replay of the shortened pause begins at the same time.
 const TAKEOVER_LENGTH_MIN: u64 = 4 * PAUSE_DELAY_MAX_MS;
 /// Time after its end for which a fault is still checked for collisions.
 const COLLISION_MARGIN: u64 = 1000;
@@ -70,7 +79,7 @@ const OUTAGE_KINDS: [FaultKind; 5] = {
 pub(super) struct Targets {
     /// Number of all hosts.
     pub(super) host_count: u64,
-    /// Number of the first hosts, which have nodes.
+    /// Number of the hosts that have nodes. They are the hosts 1 to `node_count`.
     pub(super) node_count: u64,
     /// The hosts whose programs have just sent or stored something.
     pub(super) busy_hosts: Vec<u64>,
@@ -84,16 +93,18 @@ pub(super) struct Targets {
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum CrashScope {
     Nowhere,
-    /// One host, once it is chosen.
+    /// Only one host, which is `None` until the first such fault has chosen it.
     OneHost(Option<u64>),
     Anywhere,
 }
 
 /// A long fault that ends when another host takes over.
 struct AwaitedTakeover {
+    /// The IDs of the fault's windows, one for each host.
     window_ids: Range<u64>,
+    /// The start of the fault, and its end if no host takes over.
     planned_time: Range<u64>,
-    /// The hosts that have not been busy since it began.
+    /// The hosts that have not been busy since the fault began.
     idle_hosts: Vec<u64>,
 }
 
@@ -101,13 +112,14 @@ struct AwaitedTakeover {
 pub(super) struct ShortenedFault {
     /// The IDs of its windows, one for each host.
     pub(super) window_ids: Range<u64>,
+    /// The new end of the fault.
     pub(super) ends: u64,
 }
 
 pub(super) struct FaultGenerator {
     rng: Stream,
-    /// End of the period.
-    ends: u64,
+    /// End of the period. No fault lasts longer, and one that is scheduled for this time never begins.
+    period_end: u64,
     /// Longest time between the starts of two short faults.
     short_gap_max: u64,
     /// Shortest length of a long fault.
@@ -115,9 +127,10 @@ pub(super) struct FaultGenerator {
     /// Whether short faults leave a quorum, without which no other host can take over.
     spares_quorum: bool,
     crash_scope: CrashScope,
+    /// The active long fault, if a takeover may end it early.
     awaited_takeover: Option<AwaitedTakeover>,
     next_short_fault_at: u64,
-    /// Time from which short faults rest, so that the next long one finds a busy host.
+    /// Time from which the next long fault waits for a busy host. No short fault begins while it waits.
     next_long_fault_at: u64,
     /// Whether any host has been busy. Some programs never are.
     has_seen_busy_host: bool,
@@ -142,7 +155,7 @@ impl FaultGenerator {
         let long_length_min =
             if rng.chance(1, 2) { LEASE_OUTLASTING_LENGTH } else { RETRY_OUTLASTING_LENGTH };
         FaultGenerator {
-            ends: period.end,
+            period_end: period.end,
             short_gap_max: *pick(&mut rng, &[500, 1500, 3000]),
             // A long period is for an application with long timeouts.
             long_length_min: if rng.chance(1, 2) {
@@ -172,7 +185,7 @@ impl FaultGenerator {
     /// Returns whether a fault may begin, or a takeover may end one, at `now`.
     pub(super) fn is_due(&self, now: u64) -> bool {
         let is_fault_due = self.next_short_fault_at.min(self.next_long_fault_at) <= now;
-        now < self.ends && (is_fault_due || self.awaited_takeover.is_some())
+        now < self.period_end && (is_fault_due || self.awaited_takeover.is_some())
     }
 
     /// Shortens the long fault in the plan if another host has just taken over.
@@ -221,7 +234,8 @@ impl FaultGenerator {
             return;
         }
         let timeout = if self.has_seen_busy_host { BUSY_HOST_TIMEOUT } else { STARTUP_TIME };
-        let can_wait = now < self.next_long_fault_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.ends;
+        let can_wait =
+            now < self.next_long_fault_at + timeout && now + LEASE_OUTLASTING_LENGTH < self.period_end;
         let waits_for_busy_host = targets.busy_hosts.is_empty() && can_wait;
         if !waits_for_busy_host {
             self.add_long_fault(now, targets, plan);
@@ -230,26 +244,29 @@ impl FaultGenerator {
 
     fn add_long_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
         let length = self.long_length_min + self.rng.below(self.long_length_min / 3);
-        // Whatever the fault has held back must arrive before the test checks its results.
-        let drain_time = (self.ends - now) / 50;
-        let ends = (now + length).min(self.ends - drain_time);
-        // Only after a pause does a process act on what it knew before. Only an outage exhausts the retries of a call.
+        // Messages that the fault has held back must arrive before the test checks its results. So the last 2 % of the remaining
+        // period stay free.
+        let drain_time = (self.period_end - now) / 50;
+        let ends = (now + length).min(self.period_end - drain_time);
+        // Two cases are drawn most often. An outage takes the quorum away, and is the only fault that exhausts the retries of a
+        // call. A pause is the only fault after which a process acts on stale knowledge.
         let is_outage = ends - now >= RETRY_OUTLASTING_LENGTH && self.rng.chance(2, 3);
         let is_pause = !is_outage && self.rng.chance(5, 8);
         let kinds = if is_outage { &OUTAGE_KINDS[..] } else { &LONG_KINDS };
         let kind = if is_pause { FaultKind::Pause } else { *pick(&mut self.rng, kinds) };
         let kind = self.permitted_kind(kind);
         let first_victim = self.random_victim(kind, targets, LONG_FAULT_BUSY_EIGHTHS);
+        let only_first_victim = || consecutive_hosts(first_victim, 1, targets.host_count);
         let victims = if self.is_confined_to_one_host(kind) {
-            consecutive_hosts(first_victim, 1, targets.host_count)
+            only_first_victim()
         } else if kind == FaultKind::DiskFills {
-            // Clients do not notice one full disk.
+            // Clients do not notice one full disk, so the disks of all voters fill.
             consecutive_hosts(first_victim, targets.voter_count(), targets.voter_count())
         } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
             let majority = targets.voter_count() / 2 + 1;
             consecutive_hosts(first_victim, majority, targets.voter_count())
         } else {
-            consecutive_hosts(first_victim, 1, targets.host_count)
+            only_first_victim()
         };
         let first_window_id = to_u64(plan.faults.len()) + 1;
         let mut has_added_fault = false;
@@ -283,23 +300,23 @@ impl FaultGenerator {
     }
 
     fn schedule_next_long_fault(&mut self, previous_ends: u64) {
-        let next_at = previous_ends + self.rng.between(4000, 12_000);
+        let next_at = previous_ends + self.rng.between(LONG_FAULT_GAPS.start, LONG_FAULT_GAPS.end);
         self.next_long_fault_at =
-            if next_at + LEASE_OUTLASTING_LENGTH < self.ends { next_at } else { self.ends };
+            if next_at + LEASE_OUTLASTING_LENGTH < self.period_end { next_at } else { self.period_end };
     }
 
     fn add_short_fault(&mut self, now: u64, targets: &Targets, plan: &mut Plan) {
-        self.next_short_fault_at = now + self.rng.between(50, self.short_gap_max);
+        self.next_short_fault_at = now + self.rng.between(SHORT_GAP_MIN, self.short_gap_max);
         let secondary_kinds = fault_sampler(targets).kinds(|kind| SECONDARY_KINDS.contains(&kind));
         let kinds = if self.rng.chance(2, 3) { &PROCESS_KINDS[..] } else { &secondary_kinds };
-        // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief ones leave time for the next.
+        // Few of the steps of an update are unsafe to interrupt, so files need many crashes. Brief crashes leave time for more.
         let interrupts_file_update =
             targets.has_files && self.crash_scope != CrashScope::Nowhere && self.rng.chance(1, 2);
         let kind = *pick(&mut self.rng, if interrupts_file_update { &FILE_KINDS } else { kinds });
         let kind = self.permitted_kind(kind);
         let length_range =
-            if interrupts_file_update { &SHORT_LENGTHS[0] } else { pick(&mut self.rng, &SHORT_LENGTHS) };
-        let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.ends);
+            if interrupts_file_update { &BRIEF_LENGTHS } else { pick(&mut self.rng, &SHORT_LENGTHS) };
+        let ends = (now + self.rng.between(length_range.start, length_range.end)).min(self.period_end);
         let hits_several_hosts = !self.is_confined_to_one_host(kind) && self.rng.chance(1, 8);
         let victim_count = if hits_several_hosts { self.rng.between(1, targets.host_count + 1) } else { 1 };
         let first_victim = self.random_victim(kind, targets, SHORT_FAULT_BUSY_EIGHTHS);
@@ -360,6 +377,7 @@ impl FaultGenerator {
     fn try_add(&mut self, plan: &mut Plan, during: Range<u64>, fault: Fault) -> bool {
         let window =
             Window { id: to_u64(plan.faults.len()) + 1, begins: during.start, ends: during.end, fault };
+        // Isolations count as colliding even if they hit different hosts, but here they may overlap.
         let isolates_another_host =
             |recent: &Window| matches!(recent.fault, Fault::Isolation { .. }) && recent.fault != window.fault;
         if self.recent_faults.iter().any(|recent| collide(recent, &window) && !isolates_another_host(recent))
@@ -371,7 +389,9 @@ impl FaultGenerator {
         true
     }
 
-    /// Checks that a fault and the active ones name only a minority of the voters, or that it names none.
+    /// Checks that a new fault hits no voter, or together with the active faults only a minority of the voters.
+    ///
+    /// Fewer than three voters cannot spare any, so for them every fault passes.
     fn leaves_quorum(&self, now: u64, fault: &Fault, targets: &Targets) -> bool {
         let voter_count = targets.voter_count();
         let active_faults =
@@ -387,7 +407,7 @@ impl FaultGenerator {
 }
 
 impl Targets {
-    /// Returns the number of the first hosts, of which a majority must work. Without nodes, any host may belong to a quorum.
+    /// Returns `n` such that a majority of the hosts 1 to `n` is a quorum. These are the nodes or, without nodes, all hosts.
     fn voter_count(&self) -> u64 {
         if self.node_count > 0 { self.node_count } else { self.host_count }
     }
@@ -411,11 +431,12 @@ fn ends_process(kind: FaultKind) -> bool {
     )
 }
 
-/// Returns the source of the parameters of faults, which is that of the turmoil world.
+/// Returns an empty plan of the turmoil world. It serves only to list the possible kinds, and to draw the parameters of faults.
 fn fault_sampler(targets: &Targets) -> bursts::Plan {
     // No fault is added to this plan, so it needs no duration.
     let faults_until_ms = 0;
-    bursts::Plan::new(WorldKind::Turmoil, targets.host_count, targets.host_count, faults_until_ms)
+    let initial_voter_count = targets.host_count;
+    bursts::Plan::new(WorldKind::Turmoil, targets.host_count, initial_voter_count, faults_until_ms)
 }
 
 /// Returns `count` hosts from `first_host` on, in a circle of the hosts 1 to `last_host`.

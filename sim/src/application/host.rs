@@ -39,7 +39,7 @@ pub struct Host(Arc<Shared>);
 struct Shared {
     context: Arc<Context>,
     kernel: Arc<Kernel>,
-    /// `None` on a host that the test has added.
+    /// The configuration of the node. `None` on a host that the test has added, which has no node.
     config: Option<Config>,
     state: Mutex<State>,
     sigterm_notify: Notify,
@@ -49,9 +49,9 @@ struct State {
     rng: Stream,
     handles_sigterm: bool,
     has_received_sigterm: bool,
-    /// Whether a node uses the disk.
+    /// Whether this process has started a node that has not yet released the disk.
     has_node: bool,
-    /// Why the latest node has halted.
+    /// Why the latest node has halted, or `None` if it has not.
     halt_reason: Option<String>,
 }
 
@@ -221,6 +221,7 @@ impl Host {
             || hardware.database_may_fail()
             || lock(&context.site.node_faults).is_on(*id, FaultKind::DiskFills);
         let start_result = self.launch(config, state_machine);
+        // A later crash cannot interrupt the disk operations of the start.
         kernel.settle();
         if let Err(error) = &start_result
             && !has_disk_fault
@@ -238,22 +239,30 @@ impl Host {
         let Shared { context, kernel, state, .. } = &*self.0;
         let Kernel { id, hardware, .. } = &**kernel;
         let site = &context.site;
+        // Here, each node has the number of its host.
+        let host = *id;
+        let node = *id;
         *lock(&hardware.started) += 1;
-        // The key has the ID of the node and the number of its start, as decimal digits.
-        let seed = site.seed.child("node", id * 10_000 + *lock(&hardware.started));
+        let start_number = *lock(&hardware.started);
+        // Each start of each node has its own seed, as long as a node starts fewer than 10,000 times.
+        let seed = site.seed.child("node", node * 10_000 + start_number);
         // An earlier node of this process may have left a write in progress.
         hardware.cut_log(Cut::Killed, seed.stream("earlier node", 0));
-        let durable_state = site.open_disk(*id, *id, hardware).map_err(LaunchError::Storage)?;
-        lock(&site.checkers).record_feature_level(*id, config.limits.feature_level_max);
-        let parts = site.parts(*id, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
-        let bind_address = SocketAddr::new(ip_address(*id), PORT);
+        let durable_state = site.open_disk(host, node, hardware).map_err(LaunchError::Storage)?;
+        lock(&site.checkers).record_feature_level(node, config.limits.feature_level_max);
+        let parts = site.parts(host, hardware, config, durable_state, seed).map_err(EndpointError::from)?;
+        let bind_address = SocketAddr::new(ip_address(host), PORT);
+        // The node gets its open disk in `parts`.
+        let unused_data_directory = PathBuf::new();
         let builder = NodeBuilder::new(
             config.clone(),
             bind_address,
-            PathBuf::new(),
+            unused_data_directory,
             credentials(Caller::Node(config.id)),
         );
         let is_offloaded = !state_machine.runs_inline();
+        // The wrapper records the results for the checkers. The commands of an application have no tickets, which the simulator's
+        // own clients put before theirs.
         let is_recording = true;
         let state_machine = Recorded::new(state_machine, is_recording)
             .without_tickets()
@@ -264,15 +273,17 @@ impl Host {
             state.has_node = true;
             state.halt_reason = None;
         }
-        let probe = Probe::new(*id, *id, site.clone(), UnknownMachine);
-        let observers =
-            (probe, (context.replicas.observer(config.id), NodeObserver { host: Arc::clone(&self.0) }));
-        let sockets = site.client_sockets(*id, hardware, seed);
+        let checker_probe = Probe::new(host, node, site.clone(), UnknownMachine);
+        let divergence_observer = context.replicas.observer(config.id);
+        let node_observer = NodeObserver { host: Arc::clone(&self.0) };
+        // A pair of observers is an observer.
+        let observers = (checker_probe, (divergence_observer, node_observer));
+        let open_client_socket = site.client_sockets(host, hardware, seed);
         let operator_credentials = credentials(Caller::Operator);
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
-            sockets,
+            open_client_socket,
             operator_credentials,
             tokio::spawn,
             state_machine,
@@ -297,7 +308,8 @@ impl fmt::Debug for Host {
     }
 }
 
-/// The checkers know nothing about the state machine. A second copy of it would repeat the side effects of the application.
+/// Tells the checkers nothing about the state machine. They keep no copy of it to compare with, because a copy would repeat
+/// the side effects of the application.
 struct UnknownMachine;
 
 impl Describe for UnknownMachine {}

@@ -18,7 +18,7 @@ use rivven_cluster::quic::{
 use rivven_cluster::rng::Seed;
 use rivven_cluster::{Client, ClientConfig, RaftNode, StateMachine};
 
-use super::settings::{Configure, initial_config, ip_address, shape_of};
+use super::settings::{ANY_PORT, Configure, ISSUER, initial_config, ip_address, shape_of};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -146,7 +146,7 @@ impl TurmoilCluster {
     /// Outside of a simulation.
     pub fn client(&self, host: &str) -> Result<Client, EndpointError> {
         let config = ClientConfig { addresses: self.shared.addresses(), timeout: Duration::from_secs(10) };
-        Client::open(&self.shared.environment(host, 0)?, &credentials(Caller::Client, 0), config)
+        Client::open(&self.shared.environment(host, ANY_PORT)?, &credentials(Caller::Client, ISSUER), config)
     }
 
     fn start_node(&self, host: &str, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
@@ -163,7 +163,9 @@ impl TurmoilCluster {
         // The port is taken while an earlier node uses the disk.
         let environment = self.shared.environment(host, PORT).map_err(EndpointError::from)?;
         let seed = environment.entropy;
+        // The end of the earlier process counts as a power loss.
         hardware.cut(Cut::Lost, seed.stream("power loss", 0));
+        // The host and its node have the same number.
         let durable_state = site.open_disk(id, id, hardware).map_err(LaunchError::Storage)?;
         let storage = site.disk(id, hardware, &config, seed);
         let parts = Parts {
@@ -174,12 +176,15 @@ impl TurmoilCluster {
             clock: hardware.clock.clone(),
         };
         let bind_address = SocketAddr::new(turmoil::lookup(host), PORT);
-        let node_credentials = credentials(Caller::Node(config.id), 0);
-        let builder = NodeBuilder::new(config, bind_address, PathBuf::new(), node_credentials);
+        let node_credentials = credentials(Caller::Node(config.id), ISSUER);
+        // The node gets its open disk in `parts`.
+        let unused_data_directory = PathBuf::new();
+        let builder = NodeBuilder::new(config, bind_address, unused_data_directory, node_credentials);
         let shared = Arc::clone(&self.shared);
         let host = host.to_owned();
         let open_socket = move |bind_address: SocketAddr| shared.environment(&host, bind_address.port());
-        let operator_credentials = credentials(Caller::Operator, 0);
+        let operator_credentials = credentials(Caller::Operator, ISSUER);
+        let no_observer = ();
         RaftNode::start_simulated(
             builder,
             with_boxed_disk(parts),
@@ -187,7 +192,7 @@ impl TurmoilCluster {
             operator_credentials,
             tokio::spawn,
             state_machine,
-            (),
+            no_observer,
         )
     }
 }
@@ -197,6 +202,7 @@ impl Shared {
         self.members.iter().map(|member| member.address.clone()).collect()
     }
 
+    /// Opens a socket on a host, and returns it with everything else that a QUIC endpoint needs.
     fn environment(&self, host: &str, port: u16) -> io::Result<Environment> {
         Ok(Environment {
             socket: self.network.socket(host, port)?,

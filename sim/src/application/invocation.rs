@@ -15,7 +15,9 @@ pub(super) const PLAN_VARIABLE: &str = "RIVVEN_PLAN";
 pub(super) struct Invocation {
     /// Name of the test, or of the program if this is no test.
     pub(super) name: String,
+    /// The shell command that runs the test again.
     pub(super) command: String,
+    /// Where plans, logs and timelines are written.
     directory: PathBuf,
 }
 
@@ -35,12 +37,13 @@ impl Invocation {
         source_file: &Path,
     ) -> Invocation {
         let program_stem = program.file_stem().unwrap_or_default().to_string_lossy();
+        // Cargo names a test program `TARGET-HASH`.
         let cargo_target =
             program_stem.rsplit_once('-').map_or(&*program_stem, |(cargo_target, _hash)| cargo_target);
-        let profile = profile_directory(program);
-        let command = match (&test_name, profile, package) {
-            (Some(test_name), Some(profile), Some(package)) => {
-                let profile_flag = profile_flag(profile);
+        let profile_directory = profile_directory(program);
+        let command = match (&test_name, profile_directory, package) {
+            (Some(test_name), Some(profile_directory), Some(package)) => {
+                let profile_flag = profile_flag(profile_directory);
                 let target_flag = target_flag(cargo_target, source_file);
                 format!(
                     "cargo test -p {package}{profile_flag}{target_flag} -- --include-ignored --exact {}",
@@ -57,7 +60,8 @@ impl Invocation {
             (None, ..) => quote(&program.to_string_lossy()),
         };
         let name = test_name.unwrap_or_else(|| cargo_target.to_owned());
-        let target_directory = profile.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
+        let target_directory =
+            profile_directory.and_then(Path::parent).map_or_else(env::temp_dir, Path::to_owned);
         let file_name = name
             .replace("::", ".")
             .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
@@ -87,6 +91,7 @@ fn profile_directory(program: &Path) -> Option<&Path> {
     if directory.ends_with("examples") {
         return directory.parent();
     }
+    // Skip `out`, `HASH` and `PACKAGE`.
     let build_directory = directory.ancestors().nth(3)?;
     if directory.ends_with("out") && build_directory.ends_with("build") {
         build_directory.parent()
@@ -103,7 +108,9 @@ fn profile_flag(directory: &Path) -> String {
     }
 }
 
-/// Returns the flag that selects a target, if the path of its source shows its kind. Cargo replaces hyphens in the name of a program.
+/// Returns the flag that selects a target, if the path of its source shows its kind. Otherwise, the result is empty.
+///
+/// Cargo replaces hyphens in the name of a program with underscores, so the flag takes the name from the path.
 fn target_flag(cargo_target: &str, source_file: &Path) -> String {
     let path_components =
         Vec::from_iter(source_file.with_extension("").iter().map(|name| name.to_string_lossy().into_owned()));

@@ -24,25 +24,28 @@ pub(super) const TEST_HOST: u64 = 0;
 /// Number of events that a timeline keeps.
 const PICTURE_EVENTS_MAX: usize = 100_000;
 
-/// Times are in milliseconds.
+/// Records the events of a run in three places: the trace, the timeline and the text log. Times are in milliseconds.
 pub(super) struct Journal {
+    /// Hashes the events that must be the same in each run of a seed.
     pub(super) trace: Arc<Mutex<Trace>>,
+    /// The contents of the HTML timeline.
     picture: SharedPicture,
-    /// The simulated clocks read this without a lock.
+    /// The simulated time. The simulated clocks read it without a lock.
     now: AtomicU64,
     state: Mutex<State>,
 }
 
 struct State {
-    /// The lane of the code that is running.
+    /// Whose code is running: the test, a program, a resource or the simulator. Each is named by its lane in the timeline.
     actor: Lane,
     mode: Mode,
     /// Ends the present step if a crash interrupts it.
     step_waker: Option<Waker>,
     /// Number of steps that have begun.
     step_count: u64,
-    /// Calls of the test that wait for a resource.
+    /// The places in the source at which the test is waiting for a resource.
     wait_locations: Vec<&'static Location<'static>>,
+    /// Whether [`Journal::conclude`] has taken the outcome.
     has_concluded: bool,
     outcome: Outcome,
 }
@@ -50,8 +53,10 @@ struct State {
 /// Which events and panics of the running code are recorded.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Mode {
+    /// Both events and panics count.
     Normal,
-    /// Its panics count, but not its events: tokio drops the tasks of a process in an order that no seed controls.
+    /// Panics count, but events do not. This is for the destructors of a process that has exited: tokio drops the tasks of
+    /// a process in an order that no seed controls.
     Quiet,
     /// Nothing counts, because these are the destructors of a process that was killed.
     Killed,
@@ -59,17 +64,20 @@ enum Mode {
     Interrupted,
 }
 
-/// What is left of a run.
+/// The result and the records of a run.
 pub(super) struct Outcome {
+    /// `None` unless the run has failed.
     pub(super) defect: Option<Defect>,
     /// The steps that have added to the trace.
     pub(super) steps: Vec<Step>,
     pub(super) picture: Picture,
     pub(super) log: Log,
+    /// Counts of what has happened, for the summary.
     pub(super) tally: Tally,
-    /// The random faults, at the times of the plan.
+    /// The random faults. Their times count only while the test injects random faults.
     pub(super) plan: Plan,
-    /// All faults that have begun, at the times of the run. The end of one that is still active is [`OPEN_ENDED`].
+    /// All faults that have begun, random or scripted, with times since the start of the run. The end of an active one is
+    /// [`OPEN_ENDED`].
     pub(super) faults: Vec<Window>,
     pub(super) ended_at: u64,
 }
@@ -95,7 +103,7 @@ pub(super) struct Defect {
 /// Two runs fail in the same way if they have the same cause.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Cause {
-    /// A panic at this place in the source.
+    /// A panic at this place in the source. The text is empty if the place is unknown.
     Panic(String),
     /// The test has returned an error.
     Error,
@@ -103,7 +111,7 @@ pub(super) enum Cause {
     Rule(Rule),
     /// The test has not ended in time.
     Deadline,
-    /// A host has not got its program to run.
+    /// The program of a host has never started, or has failed at each start.
     NeverStarted,
     /// A process has ignored SIGTERM.
     Shutdown,
@@ -113,8 +121,13 @@ pub(super) enum Cause {
     Clock,
 }
 
+impl Cause {
+    /// A panic that the panic hook has not seen, such as one of `resume_unwind`.
+    pub(super) const UNLOCATED_PANIC: Cause = Cause::Panic(String::new());
+}
+
 impl Journal {
-    /// Creates the journal of a run, which looks for the events that show these situations.
+    /// Creates the journal of a run, which looks for `tracing` events that contain the texts in `situations`.
     pub(super) fn new(plan: Plan, situations: &[String]) -> Journal {
         let picture = Arc::new(Mutex::new(Picture::new(PICTURE_EVENTS_MAX)));
         let state = State {
@@ -126,7 +139,8 @@ impl Journal {
             has_concluded: false,
             outcome: Outcome { tally: Tally::new(situations), ..Outcome::new(plan) },
         };
-        let trace = Arc::new(Mutex::new(Trace::new(None, Some(Arc::clone(&picture)))));
+        let text_writer = None;
+        let trace = Arc::new(Mutex::new(Trace::new(text_writer, Some(Arc::clone(&picture)))));
         Journal { trace, picture, now: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
@@ -153,7 +167,7 @@ impl Journal {
         lock(&self.state).step_count
     }
 
-    /// Runs one step of an actor.
+    /// Runs one step of an actor, and records it if it has changed the hash of the trace.
     pub(super) fn step<T>(&self, actor: Lane, work: impl FnOnce() -> T) -> T {
         {
             let mut state = lock(&self.state);
@@ -161,6 +175,7 @@ impl Journal {
             state.step_count += 1;
         }
         let result = work();
+        // A failure is part of the trace, so that a run that fails differs from one that passes.
         let failure_cause =
             lock(&self.state).outcome.defect.as_ref().map(|defect| format!("{:?}", defect.cause));
         if let Some(failure_cause) = failure_cause {
@@ -192,6 +207,7 @@ impl Journal {
         lock(&self.state).mode = previous_mode;
     }
 
+    /// Checks whether the running code is inside [`run_quietly`](Self::run_quietly).
     pub(super) fn is_quiet(&self) -> bool {
         lock(&self.state).mode == Mode::Quiet
     }
@@ -216,8 +232,9 @@ impl Journal {
         Poll::Pending
     }
 
-    /// Unwinds the calling task, without a panic message, if its process has crashed in this step. Returns in a destructor that
-    /// already unwinds.
+    /// Unwinds the calling task, without a panic message, if its process has crashed in this step.
+    ///
+    /// Does nothing if the task is already unwinding, because a second panic would abort the test.
     pub(super) fn stop_if_interrupted(&self) {
         if self.is_interrupted() && !std::thread::panicking() {
             std::panic::resume_unwind(Box::new("the process has crashed"));
@@ -239,7 +256,9 @@ impl Journal {
         self.log_event(lane, text.to_owned());
     }
 
-    /// Adds a `tracing` event of the application like [`event`](Self::event). The trace lacks the `prefix` with its level and its spans.
+    /// Adds a `tracing` event of the application like [`event`](Self::event).
+    ///
+    /// `prefix` has the level and the spans of the event. It goes into the timeline and the log, but not into the trace.
     pub(super) fn record_application_event(&self, lane: Lane, prefix: &str, text: &str) {
         let line = format!("{prefix}{text}");
         self.draw(|picture, at| picture.event(at, lane, Kind::Output, line.clone()));
@@ -301,7 +320,7 @@ impl Journal {
         update(&mut lock(&self.state).outcome.tally);
     }
 
-    /// Completes the tally of a run that has ended.
+    /// Completes the tally of a run that has ended. A tally sums up seeds, so this one counts as one seed.
     pub(super) fn complete_tally(&self, effects: &Effects) {
         let now = self.now();
         let Outcome { faults, tally, .. } = &mut lock(&self.state).outcome;
@@ -330,7 +349,7 @@ impl Journal {
         }
     }
 
-    /// Names the code in a lane, for a sentence.
+    /// Returns the name of an actor as the subject of a message, such as "host 2" or "the test".
     pub(super) fn name_of(&self, actor: Lane) -> String {
         self.with_plan(|plan| plan.name_of(actor))
     }
@@ -369,13 +388,15 @@ impl Journal {
 
     /// Ends the run, and returns its outcome unless another thread already has.
     pub(super) fn conclude(&self) -> Option<Outcome> {
-        let mut picture = core::mem::replace(&mut *lock(&self.picture), Picture::new(1));
+        let mut picture = core::mem::replace(&mut *lock(&self.picture), placeholder_picture());
         let mut state = lock(&self.state);
         if state.has_concluded {
             return None;
         }
         state.has_concluded = true;
-        let outcome = core::mem::replace(&mut state.outcome, Outcome::new(Plan::empty(0, 0)));
+        // Destructors can still use the journal. They write to a placeholder, whose seed and number of hosts do not matter.
+        let placeholder_outcome = Outcome::new(Plan::empty(0, 0));
+        let outcome = core::mem::replace(&mut state.outcome, placeholder_outcome);
         if let Some(defect) = &outcome.defect {
             // The page marks the last event as the violation.
             picture.event(self.now() * MILLISECOND, state.actor, Kind::Outcome, defect.text.clone());
@@ -389,7 +410,7 @@ impl Outcome {
         Outcome {
             defect: None,
             steps: Vec::new(),
-            picture: Picture::new(1),
+            picture: placeholder_picture(),
             log: Log::default(),
             tally: Tally::default(),
             plan,
@@ -402,6 +423,7 @@ impl Outcome {
         self.log.to_text(|lane| self.plan.label(lane))
     }
 
+    /// Returns the hash of the trace after the last step, or 0 if there was no step.
     pub(super) fn hash(&self) -> u64 {
         self.steps.last().map_or(0, |step| step.hash)
     }
@@ -411,7 +433,12 @@ impl Outcome {
     }
 }
 
-/// A wait of the test.
+/// Returns an empty picture that keeps only one event, to stand in for the real one.
+fn placeholder_picture() -> Picture {
+    Picture::new(1)
+}
+
+/// Keeps a place in the list of those at which the test waits, until it is dropped.
 pub(super) struct WaitGuard<'a> {
     journal: &'a Journal,
     location: &'static Location<'static>,

@@ -46,6 +46,7 @@ impl Lifetimes {
 
     /// Checks whether the program has failed at each start. `age` is that of the running process.
     pub(super) fn has_never_started(&self, age: u64) -> bool {
+        // An error at this age or later comes too late to be a failed start.
         let failed_start_age_limit = if self.error_count == 1 {
             FAILED_START_AGE_MAX_MS
         } else {

@@ -38,6 +38,7 @@ pub(super) struct Messages {
 }
 
 struct State {
+    /// The messages, by the time at which their next stage is due.
     queue: Queue<Message>,
     last_message_number: u64,
     /// For each host, the number of the last message before the end of its latest process.
@@ -45,6 +46,7 @@ struct State {
     /// For each host, the number of the last message that has certainly left its process.
     last_released_message: SortedMap<u64, u64>,
     is_backoff_enabled: bool,
+    /// Decides for how long the call of a resource is retransmitted.
     rng: Stream,
 }
 
@@ -68,7 +70,7 @@ pub(super) trait Payload: Send {
         false
     }
 
-    /// Called if it has expired, or if its process has ended before it left.
+    /// Called if the message has expired, or if its process has ended before the message left it.
     fn fail(self: Box<Self>) {}
 }
 
@@ -82,7 +84,7 @@ impl<F: FnOnce() + Send> Payload for F {
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum HostState {
     Normal,
-    /// A pause has begun, or waits for a message that it can hold back.
+    /// The host is paused, or will be as soon as it has a message that the pause can hold back.
     Paused,
     /// It has no power, so it receives nothing.
     PoweredOff,
@@ -95,7 +97,7 @@ struct Message {
     retransmit_interval: u64,
     /// Time after which it is not sent again.
     expires_at: u64,
-    /// Describes its arrival.
+    /// Text for its arrival in the timeline.
     text: String,
     payload: Box<dyn Payload>,
 }
@@ -175,6 +177,7 @@ impl Messages {
                     // Try again in the next millisecond. The time of the pause does not count towards the expiry.
                     self.schedule(now + 1, Message { expires_at: message.expires_at + 1, ..message });
                 }
+                // The sender no longer retransmits this message, so it is discarded.
                 Stage::Dropped if message.payload.is_abandoned() => {}
                 Stage::InProcess | Stage::Queued | Stage::Dropped => self.transmit(now, message),
                 Stage::InFlight if host_state(host_of(message.id.to)) == HostState::PoweredOff => {
@@ -188,13 +191,15 @@ impl Messages {
 
     /// Sets whether half of the senders double their interval after each loss, as TCP does.
     ///
-    /// A retry then often overtakes its first attempt. But a script could not tell when a message arrives after its fault.
+    /// A retry then often overtakes its first attempt. Backoff is enabled only during random faults, because a test that ends a
+    /// scripted fault must know by when the dropped messages arrive.
     pub(super) fn set_backoff(&self, is_enabled: bool) {
         let mut state = lock(&self.state);
         state.is_backoff_enabled = is_enabled;
         if is_enabled {
             return;
         }
+        // Messages that have already backed off are sent again within the normal interval.
         let latest_due_at = self.journal.now() + RETRANSMIT_INTERVAL;
         let mut old_queue = core::mem::take(&mut state.queue);
         while let Some((due_at, message)) = old_queue.pop() {
@@ -218,12 +223,13 @@ impl Messages {
         state.last_message_before_exit.insert(host, last_number);
     }
 
-    /// Drops all messages, which refer to this network.
+    /// Drops all messages, outside of the lock. Their payloads refer to this network, which would be a reference cycle.
     pub(super) fn clear(&self) {
         let messages = core::mem::take(&mut lock(&self.state).queue);
         drop(messages);
     }
 
+    /// Checks whether [`release`](Self::release) has passed a message to the operating system.
     fn is_released(&self, host: u64, message_number: u64) -> bool {
         lock(&self.state)
             .last_released_message
@@ -300,10 +306,10 @@ impl Messages {
         let Message { id, text, payload, .. } = message;
         self.journal.step(id.to, || {
             self.journal.draw(|picture, at| picture.arrives(at, id, text));
-            if let Err(text) = caught(|| payload.arrive()) {
+            if let Err(panic_message) = caught(|| payload.arrive()) {
                 // The panic hook has reported this already, unless it was `resume_unwind`.
                 let actor_name = self.journal.name_of(id.to);
-                self.journal.fail(Cause::Panic(String::new()), format!("{actor_name} panicked:\n{text}"));
+                self.journal.fail(Cause::UNLOCATED_PANIC, format!("{actor_name} panicked:\n{panic_message}"));
             }
         });
     }

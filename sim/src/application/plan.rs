@@ -20,7 +20,7 @@ pub(super) const FIRST_SCRIPTED_ID: u64 = 1_000_000_000;
 /// The end of a fault that lasts until the test ends it.
 pub(super) const OPEN_ENDED: u64 = u64::MAX;
 
-/// The faults that take an application away from the others. Most bugs of applications need one, so most faults are of these kinds.
+/// The faults that stop a process or cut it off. Most bugs of applications need one, so most faults are of these kinds.
 /// A kind that is listed several times is drawn more often.
 pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
     use FaultKind::{Isolation, Pause, PowerLoss, Restart, RollingRestart, Unreachable};
@@ -38,7 +38,7 @@ pub(super) const PROCESS_KINDS: [FaultKind; 11] = {
         RollingRestart,
     ]
 };
-/// The other faults. Raft and leases tolerate all of them, so there is no fault of a clock and none that loses synced data.
+/// The faults that are drawn less often. Raft and leases must tolerate them, so none affects a clock or loses synced data.
 pub(super) const SECONDARY_KINDS: [FaultKind; 15] = {
     use FaultKind::{Bridge, Clog, Delay, DiskFills, Duplication, FailedSync, Flapping, FullDisk, Loss};
     use FaultKind::{OneWay, Partition, ReorderedWrites, Reordering, SlowSync, TornWrites};
@@ -72,7 +72,7 @@ pub(super) struct Plan {
     /// Names of the further hosts, which the test has added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     added_hosts: Vec<String>,
-    /// Number of changes that the history for watches holds during the random faults, if that is lowered.
+    /// Number of changes that a node keeps for watches during the random faults. `None` for the limit of production.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<NonZeroU16>,
     pub(super) faults: Vec<Window>,
@@ -102,6 +102,7 @@ impl Plan {
         struct Header {
             format: u64,
         }
+        // Some editors begin a file with a byte order mark.
         let text = text.trim_start_matches('\u{feff}');
         let Header { format } = serde_json::from_str(text)?;
         if format != FORMAT {
@@ -143,14 +144,15 @@ impl Plan {
 
     /// Records the name of a host that the test has added.
     pub(super) fn record_host_name(&mut self, host: u64, name: &str) {
-        let index = to_usize(host - self.hosts - 1);
+        let first_added_host = self.hosts + 1;
+        let index = to_usize(host - first_added_host);
         match self.added_hosts.get_mut(index) {
             Some(planned_name) => name.clone_into(planned_name),
             None => self.added_hosts.push(name.to_owned()),
         }
     }
 
-    /// Names the code in a lane, for a sentence.
+    /// Returns the name of an actor as the subject of a message, such as "host 2" or "the test".
     pub(super) fn name_of(&self, actor: Lane) -> String {
         match actor {
             Lane::Application(host) | Lane::Node(host) => match self.added_host_name(host) {
@@ -176,6 +178,7 @@ impl Plan {
         let mut legend = String::new();
         for host in fault.nodes() {
             let Some(name) = self.added_host_name(host) else { continue };
+            // Replace "node 4" with the name of that host. If the text has the number only in a list, explain it at the end.
             let replacements =
                 [' ', ','].map(|delimiter| (format!("node {host}{delimiter}"), format!("{name}{delimiter}")));
             match replacements.iter().find(|(by_number, _)| text.contains(by_number)) {

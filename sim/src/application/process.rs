@@ -33,9 +33,11 @@ pub(super) struct Process {
     runtime: Runtime,
     tasks: LocalSet,
     main: JoinHandle<()>,
+    /// Set by `main` when it returns.
     exit: Rc<Cell<Option<Exit>>>,
-    /// Simulated time of the start in milliseconds, and what the clock of the runtime showed then.
+    /// Simulated time of the start, in milliseconds.
     started_at: u64,
+    /// What the clock of the runtime showed at the start.
     runtime_started_at: Instant,
 }
 
@@ -104,7 +106,7 @@ impl Process {
         if exit.is_none() && self.main.is_finished() {
             // The panic hook has reported this already, unless it was `resume_unwind`.
             self.journal
-                .fail(Cause::Panic(String::new()), format!("{} panicked", self.journal.name_of(self.lane)));
+                .fail(Cause::UNLOCATED_PANIC, format!("{} panicked", self.journal.name_of(self.lane)));
         }
         exit
     }

@@ -21,7 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// The model is an ordinary value, which never crashes. The application reaches it over the simulated network, with
 /// [`call`](Self::call). The other methods are for the test, and bypass the network. An assertion in a call fails the test.
-/// The model may be dropped only after the run, so a check in its destructor does not.
+/// The model may be dropped only after the run, so an assertion in its destructor cannot fail the test.
 ///
 /// Clones refer to the same model.
 pub struct Resource<T>(Arc<Shared<T>>);
@@ -73,6 +73,7 @@ impl<T: Send + 'static> Resource<T> {
         let location = Location::caller();
         async move {
             let deadline = Instant::now() + CALL_TIMEOUT;
+            // The outer error is the timeout. The inner one means that the call or its answer is lost.
             if let Ok(Ok(result)) = timeout_at(deadline, resource.send(call, location)).await {
                 return Ok(result);
             }
@@ -104,7 +105,8 @@ impl<T: Send + 'static> Resource<T> {
         let location = Location::caller();
         async move {
             let journal = &self.0.context.journal;
-            let _wait = (journal.actor() == Some(Lane::Test)).then(|| journal.track_wait(location));
+            let is_called_by_test = journal.actor() == Some(Lane::Test);
+            let _wait_guard = is_called_by_test.then(|| journal.track_wait(location));
             loop {
                 let next_change = self.0.change_notify.notified();
                 match self.inspect(&mut find) {

@@ -15,7 +15,9 @@ use crate::kit::runtime::panics::caught;
 
 /// Size of the stack of a run. The state machine and futures without optimization share it.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
-/// Number of checks without progress after which the watchdog gives up. Unlike a single timeout, they outlast a suspended machine.
+/// Number of checks without progress after which the watchdog gives up.
+///
+/// A single timeout would also expire while the computer is suspended.
 const IDLE_CHECKS_MAX: u32 = 20;
 
 /// The end time of a run that lasts until its test has ended.
@@ -45,10 +47,10 @@ impl Runner {
         self.run(plan.clone(), FaultSource::Plan, until_ms)
     }
 
-    /// Returns the outcome of a run that has found the lazy statics of the program initialized.
+    /// Repeats a run if it may have initialized lazy statics of the program, and returns the outcome that counts.
     ///
     /// The run that initializes one may create a `HashMap` for it, which changes the keys of all later ones. So with a seeded
-    /// standard library, the `first_run` run counts only if it fails and the next one does not.
+    /// standard library, `first_run` counts only if it fails and the next one does not.
     pub(super) fn after_warm_up(&self, first_run: Outcome, run_again: impl FnOnce() -> Outcome) -> Outcome {
         if !self.settings.has_seeded_std() || first_run.cause() == Some(&Cause::Watchdog) {
             return first_run;
@@ -70,7 +72,7 @@ impl Runner {
             catch_panics(&thread_journal);
             let _events = collect_events();
             let mut scheduler = None;
-            // An invalid configuration ends up here.
+            // `Scheduler::new` panics if the configuration is invalid.
             let run_scheduler = || {
                 let new_scheduler =
                     Scheduler::new(&settings, &test, Arc::clone(&thread_journal), generates_faults);
@@ -78,7 +80,7 @@ impl Runner {
                 scheduler.insert(new_scheduler).run(until_ms);
             };
             if let Err(text) = caught(run_scheduler) {
-                thread_journal.fail(Cause::Panic(String::new()), format!("a panic:\n{text}"));
+                thread_journal.fail(Cause::UNLOCATED_PANIC, format!("a panic:\n{text}"));
             }
             if let Some(outcome) = thread_journal.conclude() {
                 let _ = outcome_sender.send(outcome);

@@ -37,11 +37,13 @@ pub(super) struct Scheduler {
     context: Arc<Context>,
     journal: Arc<Journal>,
     world: World,
+    /// The process that runs the test.
     test: Process,
+    /// One for each host, from host 1 on.
     supervisors: Vec<Supervisor>,
     /// Time in which the test must end, in milliseconds. The time of its random faults does not count.
     deadline_ms: u64,
-    /// Limit of the time with random faults.
+    /// Limit of the total time with random faults, in milliseconds.
     fault_time_max_ms: u64,
 }
 
@@ -68,13 +70,13 @@ impl Scheduler {
             Arc::clone(&context),
             Chaos::new(Arc::clone(&context), generates_faults, settings.fault_time_max_ms()),
         );
-        let test = Process::start(Lane::Test, &context, root_seed, test(world.clone()));
+        let test_process = Process::start(Lane::Test, &context, root_seed, test(world.clone()));
         Scheduler {
             seed,
             context,
             journal,
             world,
-            test,
+            test: test_process,
             supervisors,
             deadline_ms: millis(settings.deadline),
             fault_time_max_ms: settings.fault_time_max_ms(),
@@ -97,8 +99,10 @@ impl Scheduler {
                 Some(Exit::Error(error)) => {
                     return self.journal.fail(Cause::Error, format!("the test returned an error:\n{error}"));
                 }
-                None if self.check_for_failure() => return,
                 None => {}
+            }
+            if self.check_for_failure() {
+                return;
             }
             Arc::clone(&self.journal).step(Lane::World, || self.apply_controls(now));
             let has_fault = self.world.controls.borrow().has_fault();
@@ -125,7 +129,7 @@ impl Scheduler {
             let exceeds_fault_time = ms_with_faults / 1000 > self.fault_time_max_ms / 1000;
             if misses_deadline || exceeds_fault_time {
                 return self.journal.step(Lane::Test, || {
-                    self.journal.fail(Cause::Deadline, self.describe_missed_deadline(misses_deadline))
+                    self.journal.fail(Cause::Deadline, self.describe_timeout(misses_deadline))
                 });
             }
         }
@@ -136,7 +140,7 @@ impl Scheduler {
         for supervisor in &mut self.supervisors {
             supervisor.kill(Cut::Killed);
         }
-        // The programs may hold the world.
+        // The programs may hold the world, which would be a reference cycle. Their destructors may need a runtime.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
         let guard = self.test.enter();
         drop(programs);
@@ -146,7 +150,7 @@ impl Scheduler {
         self.context.messages.clear();
     }
 
-    /// Returns the paused hosts that hold a message back.
+    /// Delivers the messages that are due. Returns the paused hosts that hold a message back.
     fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
         // The models of the resources see the clock of the test.
         let _guard = self.test.enter();
@@ -164,7 +168,7 @@ impl Scheduler {
 
     /// Checks that a test which has ended has run its programs, and counts its faults.
     fn check_started_and_tally(&self) {
-        // If there are hosts for nodes, the others are of no use without them.
+        // If the simulation has nodes, the program of a node must have started. Otherwise, that of any host is enough.
         let node_count = to_usize(self.context.site.shape.nodes);
         let required_hosts = if node_count > 0 { &self.supervisors[..node_count] } else { &self.supervisors };
         if self.context.host_count() > 0 && !required_hosts.iter().any(Supervisor::has_started) {
@@ -188,7 +192,8 @@ impl Scheduler {
         if let Some(text) = self.supervisors.iter().find_map(Supervisor::describe_failure_to_start) {
             self.journal.fail(Cause::NeverStarted, text);
         }
-        self.journal.complete_tally(&lock(&lock(&self.context.site.node_faults).effects));
+        let node_faults = lock(&self.context.site.node_faults);
+        self.journal.complete_tally(&lock(&node_faults.effects));
     }
 
     /// Records a violation or a divergence in the journal. Returns whether the run has failed, for any reason.
@@ -213,7 +218,8 @@ impl Scheduler {
     fn apply_controls(&mut self, now: u64) {
         let host_count = self.context.host_count();
         for added_host in to_u64(self.supervisors.len()) + 1..=host_count {
-            self.supervisors.push(Supervisor::new(&self.context, added_host, None));
+            let node_config = None;
+            self.supervisors.push(Supervisor::new(&self.context, added_host, node_config));
         }
         let controls = self.world.controls.clone();
         let have_random_faults_ended = {
@@ -252,6 +258,7 @@ impl Scheduler {
         }
     }
 
+    /// Begins or ends a fault.
     fn toggle_fault(&mut self, now: u64, window: &Window, begins: bool) {
         let fault = &window.fault;
         if let Some(host) = fault.nodes().into_iter().find(|host| to_usize(*host) > self.supervisors.len()) {
@@ -263,6 +270,7 @@ impl Scheduler {
         }
         let context = Arc::clone(&self.context);
         let site = &context.site;
+        // This is all that faults of the network and slow disks need.
         site.switch(now, window, begins);
         self.journal.record_fault(window, begins);
         if begins && let Some(host) = crashed_host(fault) {
@@ -286,13 +294,17 @@ impl Scheduler {
             let hardware = &context.kernel(*node).hardware;
             if begins {
                 hardware.limit_log(site.seed.stream("room", window.id));
-            } else if hardware.lift_limit() {
-                lock(&site.node_faults).count_effect(*node, FaultKind::DiskFills);
+            } else {
+                let has_refused_write = hardware.lift_limit();
+                if has_refused_write {
+                    lock(&site.node_faults).count_effect(*node, FaultKind::DiskFills);
+                }
             }
         }
     }
 
-    fn describe_missed_deadline(&self, misses_deadline: bool) -> String {
+    /// Explains that the test has missed its deadline if `misses_deadline`, and otherwise that it has exceeded its time with faults.
+    fn describe_timeout(&self, misses_deadline: bool) -> String {
         let mut lines = vec![if misses_deadline {
             format!(
                 "the test has not ended within its deadline of {}, not counting its random faults.",
@@ -328,7 +340,10 @@ fn host_restarting_at(now: u64, window: &Window, host_count: u64) -> Option<u64>
     if window.fault != Fault::RollingRestart {
         return None;
     }
-    let time_per_host = (window.ends - window.begins).checked_div(host_count)?.max(1);
+    if host_count == 0 {
+        return None;
+    }
+    let time_per_host = ((window.ends - window.begins) / host_count).max(1);
     let elapsed = now - window.begins;
     let turn = elapsed / time_per_host;
     let begins_turn = elapsed.is_multiple_of(time_per_host) && turn < host_count;

@@ -15,6 +15,11 @@ use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Names;
 use crate::kit::runtime::choice::pick;
 
+/// Number of the simulator's certificate authority that issues all certificates of an application.
+pub(super) const ISSUER: usize = 0;
+/// The port that selects a free port.
+pub(super) const ANY_PORT: u16 = 0;
+
 /// Changes the configuration of a node.
 pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
@@ -30,6 +35,7 @@ pub(super) struct Settings {
     pub(super) watchdog: Duration,
     /// Texts of the events that some seed must have.
     pub(super) situations: Vec<String>,
+    /// Set if the test uses the crate `rivven-seeded-std`.
     pub(super) install_system: Option<InstallSystem>,
 }
 
@@ -105,6 +111,7 @@ pub(super) fn shape_of(nodes: u64) -> Shape {
         heartbeat: 1,
         message_micros: (200, 3000),
         write_micros: (500, 4000),
+        // One write in 50 takes up to 30 ms.
         slow_write_in: 50,
         slow_write: 30,
         store: Store::Segments,

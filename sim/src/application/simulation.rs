@@ -56,6 +56,7 @@ use crate::kit::search::{UNSHARDED, each_seed, processors};
 pub struct Simulation {
     settings: Settings,
     seeds: Range<u64>,
+    /// The plan of [`replay`](Self::replay), which runs instead of the seeds.
     plan: Option<Plan>,
 }
 
@@ -203,12 +204,12 @@ impl Simulation {
     fn run_test(self, test: Test, invocation: &Invocation) -> Result<Summary, Failure> {
         let runner = Runner { settings: self.settings, test };
         if let Some(plan) = self.plan {
-            let summary = replay(&runner, &plan, &FaultOrigin::Code, invocation)?;
-            return Ok(summary.unwrap_or_else(|| {
+            let Some(summary) = replay(&runner, &plan, &FaultOrigin::Code, invocation)? else {
                 panic!(
                     "the test has ended before the first fault of its plan, so the replay has checked nothing"
-                )
-            }));
+                );
+            };
+            return Ok(summary);
         }
         if let Some((path, text)) = selected_plan() {
             // A test may have several simulations, and the plan belongs to one of them.
@@ -227,12 +228,14 @@ impl Simulation {
                 invocation.name,
                 path.display()
             );
-            return Ok(Summary::new(&[]));
+            let no_situations = [];
+            return Ok(Summary::new(&no_situations));
         }
         let seeds_from_environment = selected_seeds();
         let is_single_seed_selected =
             seeds_from_environment.as_ref().is_some_and(|seeds| seeds.end - seeds.start == 1);
         let seeds = seeds_from_environment.unwrap_or(self.seeds.clone());
+        // With fewer seeds than the test asks for, a situation may be missed by chance.
         let has_enough_seeds = seeds.end - seeds.start >= self.seeds.end - self.seeds.start;
         let first_plan = Plan::empty(seeds.start, runner.settings.hosts);
         let on_pass = |outcome: &Outcome| {
@@ -274,10 +277,12 @@ fn replay(
     invocation: &Invocation,
 ) -> Result<Option<Summary>, Failure> {
     let run = || runner.run_plan(plan, NO_TIME_LIMIT);
-    let outcome = runner.after_warm_up(run(), run);
+    let first_run = run();
+    let outcome = runner.after_warm_up(first_run, run);
     let has_reached_a_fault =
         plan.faults.is_empty() || outcome.faults.iter().any(|window| window.id < FIRST_SCRIPTED_ID);
-    if !has_reached_a_fault && matches!(outcome.cause(), None | Some(Cause::NeverStarted)) {
+    let has_no_real_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
+    if !has_reached_a_fault && has_no_real_failure {
         return Ok(None);
     }
     if outcome.defect.is_some() {
@@ -314,6 +319,7 @@ fn sweep(
         }
         if outcome.defect.is_some() {
             lock(&failed_runs).push(outcome);
+            // Start no further seeds.
             return false;
         }
         on_pass(&outcome);

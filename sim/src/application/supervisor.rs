@@ -28,6 +28,7 @@ pub(super) struct Supervisor {
     kernel: Arc<Kernel>,
     /// `None` on a host that cannot have a node.
     node_config: Option<Config>,
+    /// `None` while the host is down.
     running_process: Option<RunningProcess>,
     /// Number of processes so far.
     process_count: u64,
@@ -35,6 +36,7 @@ pub(super) struct Supervisor {
     restarts_at: u64,
     /// The error of the latest process that has returned one.
     last_error: Option<ExitError>,
+    /// How long the earlier processes have run, which shows whether the program has ever started.
     lifetimes: Lifetimes,
     pending_crash: Option<PendingCrash>,
 }
@@ -45,23 +47,25 @@ struct ExitError {
     error: String,
 }
 
-/// A crash that waits for a change of a file.
+/// A crash that is postponed, so that it can interrupt a change of a file.
 struct PendingCrash {
+    /// The fault that causes the crash.
     window: Window,
+    /// Which unsynced writes survive.
     cut: Cut,
-    /// Time at which it no longer waits.
+    /// Time at which the process crashes even without such a change.
     due_at: u64,
 }
 
 struct RunningProcess {
     process: Process,
     host: Host,
-    /// Number of steps since SIGTERM.
+    /// Number of steps, of a millisecond each, since SIGTERM. `None` if the process has not received it.
     steps_since_sigterm: Option<u64>,
     is_paused: bool,
-    /// Number of steps so far.
+    /// Time for which the process has run, without its pauses.
     age_ms: u64,
-    /// The age at which it first met a fault.
+    /// The age at which it first met a fault, or `None` if it has met none.
     age_at_first_fault_ms: Option<u64>,
 }
 
@@ -193,17 +197,16 @@ impl Supervisor {
     ///
     /// A host that has no process can still lose its unsynced writes.
     pub(super) fn crash(&mut self, window: &Window, cut: Cut, due_at: u64) {
+        // An earlier crash that is still pending happens first.
         self.complete_crash();
         self.pending_crash = Some(PendingCrash { window: window.clone(), cut, due_at });
         let mut rng = self.context.site.seed.stream("crash", window.id);
         let can_wait = self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
         if can_wait && rng.chance(3, 4) {
             let awaits_replacement = rng.chance(2, 3);
-            self.kernel.set_crash_trigger(Some(CrashTrigger {
-                cut,
-                awaits_replacement,
-                changes_to_skip: *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]),
-            }));
+            // The first changes are listed twice, so that they are interrupted most often.
+            let changes_to_skip = *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]);
+            self.kernel.set_crash_trigger(Some(CrashTrigger { cut, awaits_replacement, changes_to_skip }));
         } else {
             self.complete_crash();
         }
@@ -216,6 +219,7 @@ impl Supervisor {
         }
     }
 
+    /// Carries out the pending crash, if there is one.
     fn complete_crash(&mut self) {
         let Some(PendingCrash { window, cut, .. }) = self.pending_crash.take() else { return };
         self.kernel.set_crash_trigger(None);
@@ -269,7 +273,7 @@ impl Supervisor {
         lines
     }
 
-    /// Ends the process without a trace of its destructors, which a process that is killed does not run.
+    /// Ends the process. Its destructors leave nothing in the journal, because a real process that is killed would not run them.
     pub(super) fn kill(&mut self, cut: Cut) {
         if let Some(running) = &self.running_process {
             self.lifetimes.record_kill(running.age_ms);
@@ -281,6 +285,7 @@ impl Supervisor {
     fn finish_exited_process(&mut self, now: u64, text: &str) {
         self.journal.event(self.lane(), Kind::End, text);
         let journal = Arc::clone(&self.journal);
+        // Unlike after a crash, everything that the process has sent leaves the host.
         self.context.messages.release(self.kernel.id);
         // The destructors of its tasks can still flush their files.
         journal.step(self.lane(), || journal.run_quietly(|| self.drop_process(Cut::Killed)));
@@ -289,6 +294,7 @@ impl Supervisor {
         self.delay_restart(now);
     }
 
+    /// Applies the end of the process to its disk. `cut` decides which unsynced writes survive.
     fn cut_disk(&self, cut: Cut) {
         self.kernel.hardware.cut(cut, self.process_seed().stream("cut", self.journal.now()));
     }

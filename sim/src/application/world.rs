@@ -55,13 +55,17 @@ pub(super) type Program = Rc<dyn Fn(Host) -> Main>;
 pub(super) struct Controls {
     /// The program of each host that has one.
     pub(super) programs: SortedMap<u64, Program>,
+    /// The faults that are active or still to come.
     pub(super) schedule: Schedule,
-    /// The hosts that must have no process.
+    /// The hosts that the test has [stopped](World::stop), and that must have no process.
     pub(super) stopped_hosts: BTreeSet<u64>,
     /// The hosts that have a process.
     pub(super) running_hosts: BTreeSet<u64>,
+    /// The source of the random faults.
     pub(super) chaos: Chaos,
+    /// The numbers of [`World::random`].
     rng: Stream,
+    /// Decides how long a host stays down after the test has crashed it.
     restart_delay_rng: Stream,
 }
 
@@ -274,6 +278,7 @@ impl World {
         let _replaced_program = self.controls.borrow_mut().programs.insert(host, program);
     }
 
+    /// Begins a fault that the test asks for, as opposed to a random one. It lasts until the test ends it.
     #[track_caller]
     fn begin_scripted(&self, fault: Fault) {
         for host in fault.nodes() {
@@ -282,6 +287,7 @@ impl World {
         self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now(), OPEN_ENDED, fault);
     }
 
+    /// Ends any scripted pause of a host, and applies a fault that keeps the host down until its supervisor restarts it.
     #[track_caller]
     fn crash_process(&self, host: u64, fault: Fault) {
         self.resume(host);
@@ -291,8 +297,8 @@ impl World {
         controls.schedule.add_scripted(now, now + restart_delay, fault);
     }
 
-    fn end_scripted(&self, is_chosen: impl Fn(&Fault) -> bool) {
-        let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED_ID && is_chosen(&window.fault);
+    fn end_scripted(&self, should_end: impl Fn(&Fault) -> bool) {
+        let is_chosen = |window: &Window| window.id >= FIRST_SCRIPTED_ID && should_end(&window.fault);
         self.controls.borrow_mut().schedule.end(self.context.journal.now(), is_chosen);
     }
 

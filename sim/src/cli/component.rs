@@ -57,6 +57,7 @@ pub struct Seeds {
     jobs: Option<usize>,
     /// Stop at the first seed that fails, and print it as one line of JSON. A value stands for --seeds.
     #[arg(long, value_name = "SEEDS")]
+    // This is clap's type for a flag with an optional value: `Some(None)` is a bare `--hunt`.
     hunt: Option<Option<u64>>,
     /// Run only the first seed, and print what happens in it.
     #[arg(long, conflicts_with = "hunt")]

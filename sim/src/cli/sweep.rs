@@ -66,7 +66,8 @@ impl Selection {
     /// Returns the parameters of a sweep of this many seeds.
     pub fn sweep_parameters(&self, seed_count: u64) -> Result<Order, String> {
         // Only the first seed must exist: a sweep with a time limit may ask for more seeds than fit into 64 bits.
-        super::seed_range(self.from, seed_count.min(1))?;
+        let checked_seed_count = seed_count.min(1);
+        super::seed_range(self.from, checked_seed_count)?;
         self.variation.check_node_count()?;
         let world = self.variation.world();
         if let Some(kind) = self.only.iter().find(|kind| !kind.is_of(world)) {
@@ -92,7 +93,7 @@ pub fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
     duration.ok_or("expected a number of minutes, such as 10 or 2.5")
 }
 
-/// Runs the sweep.
+/// Runs the sweep. Returns whether it is clean: without a violation or a gap in its required coverage.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let parameters = arguments.selection.sweep_parameters(arguments.seeds)?;
     let parameters = Order { shard: arguments.shard, has_hashes: arguments.hashes, ..parameters };
@@ -124,6 +125,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         if !has_time_left {
             is_cut_short.store(true, Ordering::Relaxed);
         }
+        // The sweep continues while this returns `true`.
         has_time_left
     });
     bar.finish_and_clear();
@@ -167,7 +169,8 @@ pub fn print_summary(summary: &Summary, parameters: &Order, elapsed: Duration, w
     if with_tables {
         print_tables(summary, parameters.world);
     }
-    if summary.is_covering() {
+    let must_reach_full_coverage = summary.is_covering();
+    if must_reach_full_coverage {
         print_coverage_gaps(summary, parameters.world);
     }
     let real_seconds = elapsed.as_secs_f64();

@@ -129,11 +129,11 @@ fn measure(
         Measurement::Mass => {
             // Each survivor suspects all others, which takes too much memory if thousands survive.
             let candidate_counts = [1, 2, member_count / 10, member_count / 4, member_count / 2].into_iter();
-            let survivors: BTreeSet<usize> =
-                candidate_counts.filter(|survivors| (1..=500).contains(survivors)).collect();
-            survivors
+            let survivor_counts: BTreeSet<usize> =
+                candidate_counts.filter(|survivor_count| (1..=500).contains(survivor_count)).collect();
+            survivor_counts
                 .into_iter()
-                .map(|survivors| theory::mass_failure(member_count, survivors, seed))
+                .map(|survivor_count| theory::mass_failure(member_count, survivor_count, seed))
                 .collect()
         }
         Measurement::News => {
@@ -160,7 +160,8 @@ const SPEED_MEASUREMENT_MIN: Duration = Duration::from_secs(2);
 /// Measures how fast a quiet cluster of this size is simulated.
 fn measure_speed(member_count: usize, seed: u64) -> Gate {
     let mut world = World::new(Setting::new(member_count, seed));
-    world.run_for(Duration::from_secs(2));
+    let warm_up = Duration::from_secs(2);
+    world.run_for(warm_up);
     let started_at = Instant::now();
     let events_before = world.events;
     let mut simulated_seconds = 0.0;
@@ -169,6 +170,7 @@ fn measure_speed(member_count: usize, seed: u64) -> Gate {
         simulated_seconds += 10.0;
     }
     let real_seconds = started_at.elapsed().as_secs_f64();
+    // A protocol period lasts one second.
     let micros_per_member_period =
         real_seconds * 1e6 / simulated_seconds / f64::from(saturating_u32(member_count));
     Gate {

@@ -58,6 +58,8 @@ pub struct Undecided {
 /// Checks the calls of registers, each with the times at which it began and ended. The end is `u64::MAX` if it is unknown
 /// whether the call took effect.
 ///
+/// If the search decides, the inner [`Verdict`] says whether all histories are linearizable.
+///
 /// # Errors
 ///
 /// [`Undecided`] if the search gave up on a register and no other register shows a violation.
@@ -103,9 +105,11 @@ struct Operation {
 /// The calls and returns on a register in order of time, as a linked list from which operations can be removed.
 struct Search<'a> {
     operations: &'a [Operation],
+    /// All calls and returns, sorted by time.
     events: Vec<Event>,
-    /// Next event of each event, and of the head of the list, which has the last index. `previous` is the reverse.
+    /// For each index in `events`, that of the next event. The list is a circle, whose head has the index `events.len()`.
     next_event: Vec<usize>,
+    /// The same links in the other direction.
     previous_event: Vec<usize>,
     /// Index of the return event of each operation.
     return_events: Vec<usize>,
@@ -157,20 +161,24 @@ impl Search<'_> {
         let mut value: RegisterValue = None;
         // One bit for each operation that has been placed in the order.
         let mut placed_bitmap = vec![0_u64; self.operations.len().div_ceil(64)];
-        // The call event of each placed operation, with the state before it.
+        // The call event of each placed operation, with the value of the register before it.
         let mut placed_calls: Vec<(usize, RegisterValue)> = Vec::new();
         // The pairs of `placed_bitmap` and `value` that were already tried.
         let mut visited: BTreeSet<(Vec<u64>, RegisterValue)> = BTreeSet::new();
         let mut cursor = self.next_event[head];
         for _ in 0..STEPS_MAX {
-            if self.next_event[head] == head || self.operations.is_empty() {
+            let are_all_placed = self.next_event[head] == head || self.operations.is_empty();
+            if are_all_placed {
                 return SearchResult::Linearizable;
             }
-            if cursor != head && !self.events[cursor].is_return {
+            let is_at_call = cursor != head && !self.events[cursor].is_return;
+            if is_at_call {
+                // Try to place this operation next in the order.
                 let operation_index = self.events[cursor].operation_index;
                 if let Some(new_value) = value_after(&self.operations[operation_index].action, &value) {
                     toggle_bit(&mut placed_bitmap, operation_index);
-                    if visited.insert((placed_bitmap.clone(), new_value.clone())) {
+                    let is_untried = visited.insert((placed_bitmap.clone(), new_value.clone()));
+                    if is_untried {
                         placed_calls.push((cursor, core::mem::replace(&mut value, new_value)));
                         self.unlink(cursor, operation_index);
                         cursor = self.next_event[head];
@@ -219,14 +227,17 @@ fn toggle_bit(placed_bitmap: &mut [u64], operation_index: usize) {
     placed_bitmap[operation_index / 64] ^= 1 << (operation_index % 64);
 }
 
-/// Returns the state after an action, or `None` if the result of the action does not fit the state before it.
+/// Returns the value after an action, or `None` if the known result of the action contradicts the value before it.
 fn value_after(action: &RegisterAction, previous_value: &RegisterValue) -> Option<RegisterValue> {
     match action {
         RegisterAction::Read { found } => {
             let is_consistent = found.as_ref().is_none_or(|found| found == previous_value);
             is_consistent.then(|| previous_value.clone())
         }
-        RegisterAction::Write { value } => Some(Some(value.clone())),
+        RegisterAction::Write { value } => {
+            let new_value: RegisterValue = Some(value.clone());
+            Some(new_value)
+        }
         RegisterAction::CompareAndSet { expected, value, stored } => {
             let would_store = expected == previous_value;
             let is_consistent = stored.is_none_or(|stored| stored == would_store);

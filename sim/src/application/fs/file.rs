@@ -85,6 +85,7 @@ impl OpenOptions {
             Some(_) if self.create_new => return Err(error(ErrorKind::AlreadyExists, &name)),
             Some(existing_metadata) if existing_metadata.is_file() => Some(volume.folder.open(&name)?),
             Some(_) if self.is_writable() => return Err(error(ErrorKind::IsADirectory, &name)),
+            // A directory is opened only to be synced, and has no content.
             Some(_) => None,
             None if may_create => {
                 volume.check_parent(&name)?;
@@ -97,12 +98,12 @@ impl OpenOptions {
             None => return Err(error(ErrorKind::NotFound, &name)),
         };
         let file = file.map(|file| Mutex::new(file.keep_after_unlink()));
-        let file =
-            File(Arc::new(Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) }));
+        let handle = Handle { volume, name, file, options: self.clone(), position: Mutex::new(0) };
+        let opened_file = File(Arc::new(handle));
         if self.truncate && existing_metadata.is_some() {
-            file.set_len(0)?;
+            opened_file.set_len(0)?;
         }
-        Ok(file)
+        Ok(opened_file)
     }
 
     /// Returns whether `std::fs::OpenOptions` accepts this combination.
@@ -184,6 +185,7 @@ impl File {
         }
     }
 
+    /// Returns the file for an `access`, which is "reading" or "writing". Fails for a directory, or unless the access `is_permitted`.
     fn regular_file(&self, is_permitted: bool, access: &str) -> io::Result<&Mutex<SimFile>> {
         let file = self.0.file.as_ref().ok_or_else(|| error(ErrorKind::IsADirectory, &self.0.name))?;
         if !is_permitted {
@@ -248,12 +250,12 @@ impl Write for &File {
 impl Seek for &File {
     fn seek(&mut self, target: SeekFrom) -> io::Result<u64> {
         let mut position = lock(&self.0.position);
-        let target = match target {
+        let new_position = match target {
             SeekFrom::Start(offset) => Some(offset),
             SeekFrom::End(distance) => self.metadata()?.len().checked_add_signed(distance),
             SeekFrom::Current(distance) => position.checked_add_signed(distance),
         };
-        *position = target.ok_or_else(|| error(ErrorKind::InvalidInput, &self.0.name))?;
+        *position = new_position.ok_or_else(|| error(ErrorKind::InvalidInput, &self.0.name))?;
         Ok(*position)
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Volume {
     context: Arc<Context>,
     kernel: Arc<Kernel>,
     pub(super) folder: SimFolder,
-    /// Whether the folder is only a copy, because the process had crashed when it asked for it.
+    /// Whether `folder` is a throwaway copy. The destructors of a crashed process get one, so that they cannot change the disk.
     is_scratch: bool,
 }
 
@@ -149,11 +149,12 @@ impl Volume {
         let Volume { context, kernel, folder, is_scratch } = self;
         let journal = &context.journal;
         journal.stop_if_interrupted();
-        // A process that has crashed would not run this destructor. An error could make it panic while it unwinds.
+        // The caller is a destructor that a crashed process would not have run, so the real disk must not change. The change still
+        // seems to succeed, because an error could make the destructor panic while it unwinds.
         if self.has_crashed() {
             return if *is_scratch { operation(folder) } else { Ok(()) };
         }
-        // The order of destructors at an exit does not follow from the seed.
+        // The order of destructors at an exit does not follow from the seed, so their changes are not recorded.
         if journal.is_quiet() {
             return operation(folder);
         }
@@ -161,7 +162,7 @@ impl Volume {
         journal.update_tally(|tally| tally.file_changes += 1);
         let lane = lane_of(kernel.id);
         if let Some(cut) = kernel.record_file_change(kind == Change::Replacement) {
-            // The crash decides how much of this change is carried out.
+            // The process crashes during this change. Earlier operations are complete, and the crash decides how much of this one is.
             kernel.settle();
             let _ = operation(folder);
             context.messages.release(kernel.id);

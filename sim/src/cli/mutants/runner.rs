@@ -59,7 +59,7 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Runs the plan of a scenario with other seeds.
+    /// Runs the plan of a scenario with other seeds, a tenth as many as a search has.
     pub(super) fn run_with_other_seeds(
         &self,
         mutant: &Mutant,
@@ -75,7 +75,12 @@ impl Runner<'_> {
         let mut command = self.mutant_command(mutant);
         let Arguments { from: first_seed, seeds: seed_count, runs, .. } = self.arguments;
         if !mutant.has_cluster_world() {
-            return self.run(command, 1, seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED));
+            let first_component_seed = 1;
+            return self.run(
+                command,
+                first_component_seed,
+                seed_count.saturating_mul(COMPONENT_SEEDS_PER_CLUSTER_SEED),
+            );
         }
         command.args(["--world", &mutant.world, "--runs", &runs.to_string()]);
         if mutant.on_disk {
@@ -154,6 +159,7 @@ fn attach_plan_file(command: &mut Command, scenario: &Scenario) -> Result<NamedT
     let describe_error = |error: std::io::Error| format!("cannot write a temporary file: {error}");
     let mut file = NamedTempFile::new().map_err(describe_error)?;
     file.write_all(scenario.to_line().as_bytes()).map_err(describe_error)?;
+    // `--runs=0` disables shrinking.
     command.args(["--runs=0", "--plan"]).arg(file.path());
     Ok(file)
 }

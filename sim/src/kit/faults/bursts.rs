@@ -9,6 +9,7 @@
 //! promised. The damaged nodes of a run, together with those that stay faulty while a quorum is healed, are therefore
 //! always a minority. All other faults may affect any number of nodes at once.
 
+use core::ops::Range;
 use std::collections::BTreeSet;
 
 use rivven_cluster::primitives::{to_u64, to_usize};
@@ -26,8 +27,15 @@ const DURATION_MIN_MS: u64 = 150;
 /// Minimum time between two faults that must not overlap, in milliseconds.
 const SEPARATION_MS: u64 = 300;
 
-/// Longest time between the starts of two faults of a burst, in milliseconds.
+/// Duration of a burst, in milliseconds.
+const BURST_DURATION_MS: Range<u64> = 4000..14_000;
+/// Time without new faults between two bursts, in milliseconds.
+const CALM_DURATION_MS: Range<u64> = 1500..5000;
+/// Shortest time between the starts of two faults of a burst, in milliseconds.
+const GAP_MIN_MS: u64 = 50;
+/// Longest time between the starts of two faults of a burst, for a user's protocol.
 const PROTOCOL_GAP_MAX_MS: u64 = 900;
+/// Longest time between the starts of two faults of a burst, for a cluster or a QUIC network.
 #[cfg(feature = "quic")]
 const CLUSTER_GAP_MAX_MS: u64 = 780;
 /// ID of a window that is not yet part of the plan. [`Plan::try_add`] assigns the real one.
@@ -41,7 +49,8 @@ pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u
         return Vec::new();
     }
     let kinds = random_kinds(&mut rng, &possible_kinds);
-    let mut plan = Plan::new(WorldKind::Pure, node_count, node_count, until_ms);
+    let initial_voter_count = node_count;
+    let mut plan = Plan::new(WorldKind::Pure, node_count, initial_voter_count, until_ms);
     plan.add_bursts(&mut rng, &kinds, PROTOCOL_GAP_MAX_MS);
     plan.windows
 }
@@ -51,7 +60,7 @@ fn random_kinds(rng: &mut Stream, possible_kinds: &[FaultKind]) -> Vec<FaultKind
     let enabled_permille = rng.between(150, 800);
     let enabled_kinds = possible_kinds.iter().copied().filter(|kind| {
         let is_enabled = rng.chance(enabled_permille, 1000);
-        // After this fault only panics can be checked. It is rare, so that it does not hide what other kinds find.
+        // After `OldDisk`, only panics can be checked. It is rare, so that it does not hide what other kinds find.
         is_enabled && (*kind != FaultKind::OldDisk || rng.chance(1, 8))
     });
     let enabled_kinds: Vec<FaultKind> = enabled_kinds.collect();
@@ -103,12 +112,13 @@ impl Plan {
     fn add_bursts(&mut self, rng: &mut Stream, kinds: &[FaultKind], gap_max_ms: u64) {
         let mut now_ms = FIRST_FAULT_MS;
         while now_ms < self.faults_until_ms {
-            let burst_end_ms = (now_ms + rng.between(4000, 14_000)).min(self.faults_until_ms);
+            let burst_end_ms = (now_ms + rng.between(BURST_DURATION_MS.start, BURST_DURATION_MS.end))
+                .min(self.faults_until_ms);
             while now_ms < burst_end_ms {
                 self.add_random_fault(rng, kinds, now_ms, burst_end_ms);
-                now_ms += rng.between(50, gap_max_ms);
+                now_ms += rng.between(GAP_MIN_MS, gap_max_ms);
             }
-            now_ms += rng.between(1500, 5000);
+            now_ms += rng.between(CALM_DURATION_MS.start, CALM_DURATION_MS.end);
         }
     }
 
@@ -125,8 +135,8 @@ impl Plan {
         let victim_count = if hits_several_nodes { rng.between(2, self.node_count + 1) } else { 1 };
         for node in random_nodes(rng, self.node_count, victim_count) {
             let fault = self.draw(rng, kind, node);
-            let duration_max_ms =
-                if matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills) { 20_000 } else { 3500 };
+            let acts_slowly = matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills);
+            let duration_max_ms = if acts_slowly { 20_000 } else { 3500 };
             // A process that restarts within an election may be asked for its vote again.
             let is_brief = rng.chance(1, 3) && stops_process(kind);
             let duration_ms = if is_brief {
@@ -134,7 +144,9 @@ impl Plan {
             } else {
                 rng.between(DURATION_MIN_MS, duration_max_ms)
             };
-            let ends_ms = (now_ms + duration_ms).min(burst_end_ms.max(now_ms + DURATION_MIN_MS));
+            // A fault ends with its burst, unless that would leave it less than the shortest duration.
+            let latest_end_ms = burst_end_ms.max(now_ms + DURATION_MIN_MS);
+            let ends_ms = (now_ms + duration_ms).min(latest_end_ms);
             self.try_add(Window { id: UNASSIGNED_ID, begins: now_ms, ends: ends_ms, fault });
             if kind == FaultKind::Removal && rng.chance(2, 3) {
                 self.add_faults_during_removal(rng, node, now_ms, ends_ms);
@@ -145,16 +157,21 @@ impl Plan {
     /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
     fn add_faults_during_removal(&mut self, rng: &mut Stream, removed_node: u64, now_ms: u64, ends_ms: u64) {
         let node_count = self.node_count;
-        let begins_ms = now_ms.saturating_sub(rng.between(2000, 4000)).max(FIRST_FAULT_MS).min(now_ms);
-        if node_count > self.initial_voter_count && rng.chance(1, 2) {
+        // These faults begin a few seconds before the removal.
+        let lead_time_ms = rng.between(2000, 4000);
+        let begins_ms = now_ms.saturating_sub(lead_time_ms).max(FIRST_FAULT_MS).min(now_ms);
+        let has_learner = node_count > self.initial_voter_count;
+        if has_learner && rng.chance(1, 2) {
+            let learner = node_count;
             return self.try_add(Window {
                 id: UNASSIGNED_ID,
                 begins: begins_ms,
                 ends: ends_ms,
-                fault: Fault::SlowSync { node: node_count, most: 5000 },
+                fault: Fault::SlowSync { node: learner, most: 5000 },
             });
         }
-        for other_node in (0..(node_count - 1) / 2).map(|offset| (removed_node + offset) % node_count + 1) {
+        let isolated_count = (node_count - 1) / 2;
+        for other_node in nodes_after(removed_node, isolated_count, node_count) {
             self.try_add(Window {
                 id: UNASSIGNED_ID,
                 begins: begins_ms,
@@ -172,6 +189,7 @@ impl Plan {
         }
         let extended_plan = self.windows.iter().chain([&window]);
         let lost_voter_count = voters_taken(extended_plan.clone());
+        // At least two voters must remain.
         let leaves_too_few_voters = lost_voter_count + 1 >= to_usize(self.initial_voter_count);
         if window.fault.kind().takes_a_voter() && leaves_too_few_voters {
             return;
@@ -184,9 +202,10 @@ impl Plan {
     }
 
     /// Draws the parameters of a fault of this kind that hits `node`.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other kinds are operations, which no burst has")]
     pub(crate) fn draw(&self, rng: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let node_count = self.node_count;
+        // For the faults of a path: a random node other than `node`, at a distance of 1 to `node_count - 1` in a circle.
         let other_node =
             if node_count > 1 { (node + rng.between(1, node_count) - 1) % node_count + 1 } else { node };
         match kind {
@@ -200,6 +219,7 @@ impl Plan {
             FaultKind::Corruption => Fault::Corruption { permille: rng.between(5, 200) },
             FaultKind::Truncation => Fault::Truncation { permille: rng.between(5, 200) },
             FaultKind::MtuBlackHole => {
+                // The pure world sends whole messages, which are mostly short. QUIC needs datagrams of 1200 bytes to work at all.
                 let bytes = match self.world {
                     WorldKind::Pure => rng.between(60, 300),
                     WorldKind::Turmoil => rng.between(1200, 1450),
@@ -212,9 +232,9 @@ impl Plan {
             }
             FaultKind::OneWay => Fault::OneWay { from: node, to: other_node },
             FaultKind::Bridge => {
-                // The nodes form a circle. The left half begins after the bridge.
+                // The left half begins after the bridge.
                 let left_half_size = rng.between(1, node_count.max(3) - 1);
-                let left = (0..left_half_size).map(|offset| (node + offset) % node_count + 1).collect();
+                let left = nodes_after(node, left_half_size, node_count).collect();
                 Fault::Bridge { bridge: node, left }
             }
             FaultKind::Ring => Fault::Ring,
@@ -255,7 +275,8 @@ impl Plan {
 
 /// Returns the size of the largest minority of the initial voters that remain when `lost_voter_count` of them are removed or demoted.
 pub(crate) fn minority_size(initial_voter_count: u64, lost_voter_count: usize) -> usize {
-    to_usize(initial_voter_count).saturating_sub(lost_voter_count + 1) / 2
+    let remaining_voter_count = to_usize(initial_voter_count).saturating_sub(lost_voter_count);
+    remaining_voter_count.saturating_sub(1) / 2
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
@@ -296,7 +317,12 @@ fn stops_process(kind: FaultKind) -> bool {
         || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause | WrongProgram)
 }
 
-/// Draws `count` different nodes.
+/// Returns the `count` nodes that follow `node`. Node 1 follows the last one.
+fn nodes_after(node: u64, count: u64, node_count: u64) -> impl Iterator<Item = u64> {
+    (0..count).map(move |offset| (node + offset) % node_count + 1)
+}
+
+/// Draws `count` different nodes, by removing random ones from the list of all.
 fn random_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
     let mut remaining_nodes: Vec<u64> = (1..=node_count).collect();
     for last_index in (count..node_count).rev() {
@@ -307,8 +333,8 @@ fn random_nodes(rng: &mut Stream, node_count: u64, count: u64) -> Vec<u64> {
 }
 
 impl FaultKind {
-    /// Returns the number of nodes from which the kind makes a difference.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "told apart by their order below")]
+    /// Returns the smallest number of nodes with which a fault of this kind makes sense.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the guards select groups of kinds")]
     fn nodes_min(self) -> u64 {
         use FaultKind::{Bridge, Corruption, Delay, Duplication, Isolation, Loss, Misdelivery};
         use FaultKind::{Reordering, Ring, Truncation};

@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::targeted::{Transition, Victim};
 
-/// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
+/// Maximum number of nodes in any simulation. The keys of some random streams have no space for more.
 pub const NODES_MAX_LARGE: u64 = 60;
 
 /// A fault. Nodes are numbered from 1, shares are per thousand, and times are in milliseconds.
+///
+/// The names of the variants and their fields are also those in scenario files.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
@@ -35,7 +37,7 @@ pub enum Fault {
         /// Longest delay, in milliseconds.
         most: u64,
     },
-    /// Messages from one node to another wait until the fault ends.
+    /// A clogged link, as in FoundationDB: messages from one node to another wait until the fault ends.
     Clog {
         /// The sender.
         from: u64,
@@ -124,7 +126,7 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// The process of a node is killed. Its writes survive.
+    /// The process of a node is killed, and starts again when the fault ends. Its writes survive.
     Restart {
         /// The node.
         node: u64,
@@ -280,7 +282,7 @@ pub enum Fault {
     Ailment {
         /// The node.
         node: u64,
-        /// What is wrong.
+        /// The kind of gray failure.
         what: Ailment,
     },
     /// The state machine of a node is slow, if it runs on its own thread.
@@ -310,7 +312,7 @@ pub enum Fault {
     Strike {
         /// The transition.
         transition: Transition,
-        /// Number of its steps, on any nodes, that pass first.
+        /// Number of steps of the transition, on any nodes, that pass before the fault hits.
         step: u64,
         /// What is hit.
         victim: Victim,
@@ -319,7 +321,7 @@ pub enum Fault {
     WrongFounder {
         /// The node.
         node: u64,
-        /// Whether it is the program that differs.
+        /// Whether its binary differs. Otherwise, its initial state does.
         has_other_program: bool,
     },
     /// An operator shuts each node down gracefully and starts it again.
@@ -341,7 +343,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the node whose process, clock or disk is affected, or `None` for a network fault.
+    /// Returns the node whose process, clock or disk is affected, or `None` for a fault of the network or of several nodes.
     pub fn target(&self) -> Option<u64> {
         match self {
             Fault::PowerLoss { node }
@@ -412,9 +414,11 @@ impl Fault {
 
     /// Returns `true` if all parameters are in range. Does not check that the nodes exist.
     #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no numbers but those of nodes")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the parameters of all other faults have no limits")]
     pub fn has_sound_sizes(&self) -> bool {
         const HOUR_MS: u64 = 3_600_000;
+        // A drift of -1,000,000 ppm would stop the clock.
+        const DRIFT_MAX_PPM: i64 = 900_000;
         match self {
             Fault::Loss { permille }
             | Fault::Duplication { permille }
@@ -425,17 +429,19 @@ impl Fault {
                 *permille <= 1000 && *delay_max_ms <= HOUR_MS
             }
             Fault::Delay { most: delay_max_ms } => *delay_max_ms <= HOUR_MS,
-            Fault::SlowMachine { command, query, .. } => *command <= HOUR_MS && (1..=HOUR_MS).contains(query),
+            Fault::SlowMachine { command: command_ms, query: query_max_ms, .. } => {
+                *command_ms <= HOUR_MS && (1..=HOUR_MS).contains(query_max_ms)
+            }
             Fault::Flapping { period, .. } => (1..=HOUR_MS).contains(period),
             Fault::OldDisk { age, .. } => (1..=HOUR_MS).contains(age),
             Fault::ClockJump { ahead, .. } => *ahead <= HOUR_MS,
-            Fault::ClockDrift { ppm, .. } => (-900_000..=900_000).contains(ppm),
+            Fault::ClockDrift { ppm, .. } => (-DRIFT_MAX_PPM..=DRIFT_MAX_PPM).contains(ppm),
             Fault::SlowSync { most: delay_max_ms, .. } => (1..=HOUR_MS).contains(delay_max_ms),
             _ => true,
         }
     }
 
-    /// Returns the nodes that count as faulty. Of the two ends of a path, that is the first.
+    /// Returns the nodes that count as faulty. A fault of the path between two nodes counts only against the first node.
     pub fn victims(&self) -> Vec<u64> {
         let mut nodes = self.nodes();
         if matches!(self, Fault::Clog { .. } | Fault::OneWay { .. } | Fault::Flapping { .. }) {
@@ -465,7 +471,7 @@ impl Fault {
 /// A fault with its start and end, in milliseconds from the start of the run.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Window {
-    /// ID in the plan. The random draws of the fault depend on it, so it stays the same when other faults are removed.
+    /// ID in the plan. The random draws of the fault depend on the ID, so the ID stays the same when other faults are removed.
     pub id: u64,
     /// Start of the fault.
     pub begins: u64,
@@ -479,17 +485,17 @@ pub struct Window {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ailment {
-    /// Its disk completes no write.
+    /// The disk of the host completes no write.
     HungDisk,
     /// On all hosts, a sync takes longer than the shortest election timeout. The leader is restarted.
     SlowDisks,
-    /// It can connect to other hosts, but they cannot connect to it.
+    /// The host is behind a NAT: it can connect to other hosts, but they cannot connect to it.
     Nat,
-    /// Its gossip port is closed.
+    /// The gossip port of the host is closed.
     ClosedGossipPort,
-    /// It receives heartbeats, but neither entries nor snapshots.
+    /// The node receives heartbeats, but neither entries nor snapshots.
     Starved,
-    /// It restarts, and for a while its name leads to another node. Connections that are made meanwhile stay.
+    /// The node restarts, and for a while its DNS name resolves to another node. Connections that are made meanwhile stay.
     StaleName,
 }
 
@@ -522,9 +528,9 @@ impl fmt::Display for Ailment {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Substitute {
-    /// Nothing.
+    /// An empty database.
     Empty,
-    /// A copy of it from the beginning of the fault.
+    /// A copy of the node's own database from the beginning of the fault.
     Stale,
     /// A database of another cluster.
     Foreign,

@@ -121,6 +121,7 @@ impl FaultKind {
         use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, SplitBrain};
         use FaultKind::{WallClock, WrongFounder, WrongProgram};
         let changes_messages = matches!(self, Misdelivery | Forgery);
+        // This is a range in the order of declaration.
         let reaches_into_process = (Divergence..=WrongFounder).contains(&self);
         let has_only_pure_model =
             matches!(self, Clone | WallClock | WrongProgram | Decay | DiskFills | SplitBrain);

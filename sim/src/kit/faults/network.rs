@@ -12,10 +12,12 @@ use super::{Effects, Fault, FaultKind, Window};
 use crate::kit::runtime::choice::{Choices, Draw};
 use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 
-/// Factors that pack a fault ID, a sender and a receiver into the key of one random stream, as decimal digits.
+/// The key of a fault's random stream on one path is `fault_id * FAULT_KEY_FACTOR + sender * SENDER_KEY_FACTOR + receiver`.
 const SENDER_KEY_FACTOR: u64 = 100;
 const FAULT_KEY_FACTOR: u64 = 10_000;
 const MICROS_PER_MILLI: u64 = 1000;
+/// Time by which a duplicate is later than a message without faults, in microseconds.
+const DUPLICATE_LAG_MICROS: core::ops::Range<u64> = 100..50_000;
 
 /// A host: the number of a node, or the host of the clients.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -41,7 +43,7 @@ pub enum Fate {
         delay: u64,
         /// Whether it may arrive before earlier messages on its path, or after later ones.
         overtakes: bool,
-        /// Delay of a copy in microseconds, if there is one.
+        /// Delay of its duplicate in microseconds, or `None` if it arrives only once.
         again: Option<u64>,
         /// Damage to its bytes.
         damage: Option<Damage>,
@@ -80,6 +82,7 @@ impl Damage {
 /// The active network faults, and the random streams of all paths.
 #[derive(Clone, Debug)]
 pub struct NetworkFaults {
+    /// The random streams: one for the delays of each path, and one for each fault on each path.
     choices: Choices,
     /// Delay of a message without faults, in microseconds.
     base_delay_micros: core::ops::Range<u64>,
@@ -87,6 +90,7 @@ pub struct NetworkFaults {
     can_duplicate_for_clients: bool,
     /// A host at another site, and the additional delay of its messages in microseconds.
     distant_host: Option<(Host, u64)>,
+    /// The network faults that have begun and not ended.
     active: Vec<Window>,
 }
 
@@ -103,7 +107,7 @@ impl NetworkFaults {
         }
     }
 
-    /// Never duplicates messages between clients and nodes, because they are part of a stream in this world.
+    /// Never duplicates messages between clients and nodes. This is for a world in which they stand for data on a stream.
     #[must_use]
     pub fn without_copies_for_clients(mut self) -> NetworkFaults {
         self.can_duplicate_for_clients = false;
@@ -155,18 +159,17 @@ impl NetworkFaults {
             let rng = self.choices.stream(Draw::Fault, window.id * FAULT_KEY_FACTOR + path_key);
             let kind = window.fault.kind();
             let had_effect = match &window.fault {
-                // Only the first kind of fault that drops the message has an effect.
-                Fault::Loss { permille } if rng.chance(*permille, 1000) => {
-                    *dropped_by.get_or_insert(kind) == kind
-                }
+                Fault::Loss { permille } if rng.chance(*permille, 1000) => record_drop(&mut dropped_by, kind),
                 Fault::Duplication { permille } if rng.chance(*permille, 1000) => {
                     let can_duplicate = is_between_nodes || self.can_duplicate_for_clients;
-                    duplicate_delay_micros =
-                        can_duplicate.then(|| base_delay_micros + rng.between(100, 50_000));
+                    duplicate_delay_micros = can_duplicate.then(|| {
+                        base_delay_micros + rng.between(DUPLICATE_LAG_MICROS.start, DUPLICATE_LAG_MICROS.end)
+                    });
                     can_duplicate
                 }
                 Fault::Reordering { permille, most: delay_max_ms } if rng.chance(*permille, 1000) => {
                     overtakes = true;
+                    // The end is exclusive, so the range is not empty even if the longest delay is 0.
                     extra_delay_micros += rng.between(1, delay_max_ms * MICROS_PER_MILLI + 2);
                     true
                 }
@@ -196,7 +199,7 @@ impl NetworkFaults {
                     can_misdeliver
                 }
                 fault if is_path_cut(fault, from, to, self.node_count, length, window.begins, now_ns) => {
-                    *dropped_by.get_or_insert(kind) == kind
+                    record_drop(&mut dropped_by, kind)
                 }
                 _ => false,
             };
@@ -219,12 +222,21 @@ impl NetworkFaults {
     /// Draws the delay of a message without faults, in microseconds.
     fn random_base_delay(&mut self, from: Host, to: Host, path_key: u64) -> u64 {
         let distance_micros = match self.distant_host {
+            // Exactly one end of the path is the distant host.
             Some((host, micros)) if (from == host) != (to == host) => micros,
             Some(_) | None => 0,
         };
         let range = &self.base_delay_micros;
         distance_micros + self.choices.stream(Draw::Delay, path_key).between(range.start, range.end)
     }
+}
+
+/// Records that a fault of this kind drops a message, and returns whether that counts as an effect of the fault.
+///
+/// Only faults of the first kind that drops the message have an effect.
+fn record_drop(dropped_by: &mut Option<FaultKind>, kind: FaultKind) -> bool {
+    let first_kind = *dropped_by.get_or_insert(kind);
+    first_kind == kind
 }
 
 /// Checks that a fault drops all messages of this length on this path at this time.
@@ -247,8 +259,9 @@ fn is_path_cut(
     if !from.is_node() || !to.is_node() {
         return false;
     }
-    let from = from.0;
-    let to = to.0;
+    // All other faults cut only paths between nodes, which they name by number.
+    let Host(from) = from;
+    let Host(to) = to;
     match fault {
         Fault::Partition { island } => island.contains(&from) != island.contains(&to),
         Fault::OneWay { from: sender, to: receiver } => from == *sender && to == *receiver,

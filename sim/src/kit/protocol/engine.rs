@@ -74,7 +74,7 @@ pub(super) enum Event<P: Protocol> {
     Start { node: u64 },
     /// A node gets a message, the end of a sync, or a timer.
     Node { node: u64, event: NodeEvent<P> },
-    /// A client sends a request, if the protocol has one for it.
+    /// A client sends a request, unless the protocol skips it. `number` counts these events from 1, including skipped ones.
     Request { number: u64 },
     /// A client gets an answer.
     Reply { message: Message, to: RequestId, reply: P::Reply },
@@ -89,10 +89,12 @@ pub(super) struct Run<'a, P: Protocol> {
     pub(super) protocol: P,
     pub(super) setting: Setting,
     pub(super) scenario: &'a Scenario,
+    /// The seed of requests and of new processes.
     pub(super) seed: Seed,
     pub(super) queue: Queue<Event<P>>,
     pub(super) world: World<P>,
     pub(super) network: Network,
+    /// The random streams of disks and faults.
     pub(super) choices: Choices,
     pub(super) trace: Trace,
     pub(super) report: Report,
@@ -130,8 +132,8 @@ impl<P: Protocol> Run<'_, P> {
         self.queue.push(0, Event::Request { number: 1 });
         let end_ns = self.setting.ends * MILLISECOND;
         if let Some((at, seed)) = reseed {
-            let at = saturating_u64(at.as_nanos());
-            self.run_until(at.min(end_ns))?;
+            let reseed_at_ns = saturating_u64(at.as_nanos());
+            self.run_until(reseed_at_ns.min(end_ns))?;
             self.reseed(seed);
         }
         // Events at the very end are included.
@@ -214,7 +216,7 @@ impl<P: Protocol> Run<'_, P> {
         }
     }
 
-    /// Returns the next message number, with the sender.
+    /// Returns the identity of a new message from this sender.
     pub(super) fn next_message(&mut self, from: Host) -> Message {
         self.message_count += 1;
         Message { number: self.message_count, from }

@@ -107,7 +107,7 @@ enum Event {
     Duplicate(PacketHash),
     /// This message is lost.
     Lose(PacketHash),
-    /// The first sync of this node ends.
+    /// The oldest pending sync of this node ends.
     Sync(NodeNumber),
     /// The earliest timer of all nodes fires. It belongs to this node.
     Timer(NodeNumber),
@@ -119,10 +119,10 @@ enum Event {
 
 /// A message between nodes, or a request of a client. The sender of a request is [`CLIENT`].
 struct Packet<I> {
-    from: u64,
-    to: u64,
+    from: NodeNumber,
+    to: NodeNumber,
     input: I,
-    hash: u64,
+    hash: PacketHash,
 }
 
 impl<I: Hash> Packet<I> {
@@ -133,6 +133,8 @@ impl<I: Hash> Packet<I> {
     }
 
     /// Returns the key by which messages in flight are sorted. Of those with the same key, only the first can arrive.
+    ///
+    /// Without reordering, all messages from one node to another share a key, so they arrive in the order of their sending.
     fn order_key(&self, may_reorder: bool) -> (NodeNumber, NodeNumber, Option<PacketHash>) {
         (self.from, self.to, may_reorder.then_some(self.hash))
     }
@@ -143,6 +145,7 @@ impl<I: Hash> Packet<I> {
 struct PendingSync<I> {
     node: u64,
     record_count: usize,
+    /// The input that the node gets when the sync ends.
     input: I,
 }
 
@@ -150,16 +153,17 @@ struct PendingSync<I> {
 struct State<P: Protocol> {
     protocol: P,
     world: World<P>,
-    /// Messages in the network, sorted by path.
+    /// Messages in the network, sorted by [`Packet::order_key`].
     in_flight: Vec<Rc<Packet<Input<P>>>>,
     /// Syncs in progress, by node, and then in the order in which they began.
     pending_syncs: Vec<PendingSync<Input<P>>>,
+    /// How often each kind of event may still happen.
     remaining_limits: Limits,
 }
 
 impl<P: Explorable> Clone for State<P> {
     fn clone(&self) -> State<P> {
-        // The other fields of a node belong to the plan of faults. There is none here, so they keep their first values.
+        // The other fields of a node belong to the plan of faults. This search has no plan, so they keep their initial values.
         let clone_node = |node: &Node<P>| Node {
             running_process: node.running_process.clone(),
             process_count: node.process_count,
@@ -207,7 +211,7 @@ impl<P: Explorable> State<P> {
     }
 
     /// Returns the requests that a client may send next, without duplicates.
-    fn requests(&self) -> Vec<Rc<Packet<Input<P>>>> {
+    fn possible_requests(&self) -> Vec<Rc<Packet<Input<P>>>> {
         if self.remaining_limits.requests == 0 {
             return Vec::new();
         }
@@ -224,21 +228,22 @@ impl<P: Explorable> State<P> {
         requests
     }
 
-    fn request(&self, hash: u64) -> Rc<Packet<Input<P>>> {
-        let request = self.requests().into_iter().find(|request| request.hash == hash);
+    /// Returns the one of the [possible requests](Self::possible_requests) that has this hash.
+    fn possible_request(&self, hash: PacketHash) -> Rc<Packet<Input<P>>> {
+        let request = self.possible_requests().into_iter().find(|request| request.hash == hash);
         request.expect("a client may send it")
     }
 
     /// Returns the messages that may arrive next. If the protocol needs messages in order, only the first one of each
     /// path may.
-    fn deliverable_messages(&self) -> Vec<u64> {
+    fn deliverable_messages(&self) -> Vec<PacketHash> {
         let may_reorder = self.protocol.survives(FaultKind::Reordering);
         let mut packets: Vec<&Rc<Packet<Input<P>>>> = self.in_flight.iter().collect();
         packets.dedup_by_key(|packet| packet.order_key(may_reorder));
         packets.into_iter().map(|packet| packet.hash).collect()
     }
 
-    /// Returns the time of the earliest timer, and all nodes that have a timer at that time.
+    /// Returns the time of the earliest timer, in nanoseconds of the world's clock, and all nodes that have a timer then.
     fn next_timers(&self) -> Option<(u64, Vec<NodeNumber>)> {
         let mut timers = Vec::new();
         for (node_number, node) in (1..).zip(&self.world.nodes) {
@@ -255,8 +260,8 @@ impl<P: Explorable> State<P> {
 
     /// Returns the time for the next request or answer.
     ///
-    /// Each time is later than the one before. So two calls overlap in the history only if the second one began before
-    /// the first one was answered.
+    /// Each request and each answer adds a nanosecond, so that no two have the same time. So two calls overlap in the
+    /// history only if the second one began before the first one was answered.
     fn next_client_time(&self) -> Instant {
         let answered_count = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
         let client_event_count = to_u64(self.world.requests.len() + answered_count);
@@ -268,7 +273,7 @@ impl<P: Explorable> State<P> {
         match event {
             Event::Start => (1..=self.node_count()).try_for_each(|node| self.start(node))?,
             Event::Request(hash) => {
-                let request = self.request(hash);
+                let request = self.possible_request(hash);
                 let called_at = self.next_client_time();
                 self.remaining_limits.requests -= 1;
                 self.world.requests.push(Request {
@@ -279,7 +284,9 @@ impl<P: Explorable> State<P> {
                 self.world.assert_node_exists(request.to);
                 self.handle(request.to, request.input.clone())?;
             }
-            Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
+            Event::Arrive(hash) | Event::Duplicate(hash) | Event::Lose(hash) => {
+                self.apply_message_event(event, hash)?
+            }
             Event::Sync(node) => {
                 let index = self.pending_syncs.iter().position(|sync| sync.node == node);
                 let PendingSync { record_count, input, .. } =
@@ -303,11 +310,13 @@ impl<P: Explorable> State<P> {
 
     /// Checks the history of the registers, and the rules for the end of a run if this state can be the end.
     fn check_history(&self) -> Verdict {
-        // The check does not give up on so few calls.
-        registers::check(registers::calls(&self.protocol, &self.world)).unwrap_or(Ok(()))?;
+        // An error means that the check has reached its step limit, which does not happen with so few calls.
+        if let Ok(verdict) = registers::check(registers::calls(&self.protocol, &self.world)) {
+            verdict?;
+        }
         let is_quiet =
             self.in_flight.is_empty() && self.pending_syncs.is_empty() && self.next_timers().is_none();
-        if is_quiet && self.requests().is_empty() {
+        if is_quiet && self.possible_requests().is_empty() {
             // The check may change the protocol. It gets a clone, so that this does not affect runs that continue from
             // here.
             self.protocol.clone().check_end(&self.world)?;
@@ -316,7 +325,7 @@ impl<P: Explorable> State<P> {
     }
 
     /// Delivers a message, delivers it and keeps a copy, or loses it.
-    fn deliver(&mut self, event: Event, hash: u64) -> Verdict {
+    fn apply_message_event(&mut self, event: Event, hash: PacketHash) -> Verdict {
         let index = self.in_flight.iter().position(|packet| packet.hash == hash).expect("it is on its way");
         if matches!(event, Event::Duplicate(_)) {
             self.remaining_limits.copies -= 1;
@@ -336,7 +345,8 @@ impl<P: Explorable> State<P> {
         let now = self.world.now;
         let node_count = self.node_count();
         self.pending_syncs.retain(|sync| sync.node != node_number);
-        self.world.node_mut(node_number).start(&self.protocol, node_number, node_count, now, Seed::new(0));
+        let fixed_seed = Seed::new(0);
+        self.world.node_mut(node_number).start(&self.protocol, node_number, node_count, now, fixed_seed);
         self.drain(node_number)
     }
 
@@ -424,7 +434,7 @@ impl<P: Explorable> State<P> {
         let mut state = self.clone();
         let describe_event = |event: &Event| {
             let text = state.describe(*event);
-            // The last event breaks a rule.
+            // The last event breaks a rule, which the search has already reported.
             let _ = caught(|| state.apply(*event));
             text
         };
@@ -439,7 +449,7 @@ impl<P: Explorable> State<P> {
         match event {
             Event::Start => "all nodes start".to_owned(),
             Event::Request(hash) => {
-                let request = self.request(hash);
+                let request = self.possible_request(hash);
                 let number = self.world.requests.len() + 1;
                 format!("request {number} arrives at node {}: {:?}", request.to, request.input)
             }
@@ -466,7 +476,8 @@ impl<P: Explorable> SmallWorld for State<P> {
     type Event = Event;
 
     fn events(&self) -> Vec<Event> {
-        if self.world.processes().next().is_none() {
+        let has_started = self.world.processes().next().is_some();
+        if !has_started {
             return vec![Event::Start];
         }
         let remaining = self.remaining_limits;
@@ -478,6 +489,7 @@ impl<P: Explorable> SmallWorld for State<P> {
             }
             if remaining.power_losses > 0 {
                 let unsynced_count = node.disk.unsynced_count();
+                // Without torn writes, a power loss always destroys all unsynced records.
                 let lost_min = if has_torn_writes { 0 } else { unsynced_count };
                 events.extend(
                     (lost_min..=unsynced_count)
@@ -502,7 +514,7 @@ impl<P: Explorable> SmallWorld for State<P> {
             }
             events.push(Event::Arrive(hash));
         }
-        events.extend(self.requests().iter().map(|request| Event::Request(request.hash)));
+        events.extend(self.possible_requests().iter().map(|request| Event::Request(request.hash)));
         events
     }
 
@@ -522,7 +534,7 @@ impl<P: Explorable> SmallWorld for State<P> {
             (node.process_count, &node.disk).hash(&mut hasher);
             let Some(process) = &node.running_process else { continue };
             (node.clock.local(self.world.now), &process.machine, process.timers.len()).hash(&mut hasher);
-            for ((due, _), input) in &process.timers {
+            for ((due, _sequence), input) in &process.timers {
                 (due, input).hash(&mut hasher);
             }
         }

@@ -44,7 +44,7 @@ impl<P: Protocol> Run<'_, P> {
             }
             Fault::Pause { .. } => {
                 if let Some(process) = &mut node.running_process {
-                    process.events_while_paused.get_or_insert_default();
+                    process.pause();
                 }
             }
             Fault::ClockJump { ahead, .. } => node.clock.jump(now, ahead * MILLISECOND),
@@ -79,12 +79,13 @@ impl<P: Protocol> Run<'_, P> {
             }
             Fault::Pause { .. } => {
                 let Some(process) = &mut node.running_process else { return Ok(()) };
-                for event in process.events_while_paused.take().unwrap_or_default() {
+                for event in process.resume() {
                     self.dispatch(node_number, event)?;
                 }
             }
             Fault::ClockDrift { .. } => {
-                node.clock.drift(now, 0);
+                let no_drift_ppm = 0;
+                node.clock.drift(now, no_drift_ppm);
                 self.schedule_wakeup(node_number);
             }
             Fault::SlowSync { .. } => node.slow_sync_fault = None,

@@ -119,6 +119,7 @@ impl<P: Protocol> Run<'_, P> {
         let node = self.world.node_mut(node_number);
         let Some(process) = &mut node.running_process else { return };
         let timer_event_at = process.next_deadline().map(|due| node.clock.world(due).max(now));
+        // An event that was queued for another time stays in the queue, and `dispatch` ignores it.
         if process.timer_event_at != timer_event_at
             && let Some(timer_event_at) = timer_event_at
         {
@@ -185,7 +186,8 @@ impl<P: Protocol> Run<'_, P> {
             && let Window { id, fault: Fault::SlowSync { most: delay_max_ms, .. }, .. } =
                 &self.scenario.faults[fault_index]
         {
-            duration_micros += self.choices.choose(Draw::Fault, *id, delay_max_ms * 1000);
+            let delay_max_micros = delay_max_ms * 1000;
+            duration_micros += self.choices.choose(Draw::Fault, *id, delay_max_micros);
             self.report.effects.count(*id, FaultKind::SlowSync);
         }
         // Syncs end in the order in which they began.

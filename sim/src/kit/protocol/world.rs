@@ -165,6 +165,7 @@ impl<P: Protocol> World<P> {
 
     /// Returns a request, or `None` if it was already answered. Only the first answer counts.
     pub(super) fn unanswered_request_mut(&mut self, id: RequestId) -> Option<&mut Request<P>> {
+        // Requests are numbered from 1.
         let index = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
         let Some(request) = index.and_then(|index| self.requests.get_mut(index)) else {
             panic!("a node answers request {}, which no client has sent", id.0);
@@ -192,6 +193,7 @@ fn index_of(node: u64) -> usize {
 
 /// The hardware of a node. It outlives the processes that run on it.
 pub(super) struct Node<P: Protocol> {
+    /// `None` while the node is down.
     pub(super) running_process: Option<RunningProcess<P>>,
     /// Number of processes that were started so far.
     pub(super) process_count: u64,
@@ -199,6 +201,7 @@ pub(super) struct Node<P: Protocol> {
     /// Time at which the last sync ends, in nanoseconds since the start of the run. Syncs end in the order in which
     /// they began.
     pub(super) last_sync_ends_at: u64,
+    /// Converts between the time of the world and that of the node.
     pub(super) clock: Skew,
     /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
     pub(super) crash_faults: BTreeSet<usize>,
@@ -240,7 +243,7 @@ pub(super) struct RunningProcess<P: Protocol> {
     pub(super) timers: SortedMap<(Instant, u64), Input<P>>,
     /// Sequence number of the timer that was set last.
     pub(super) last_timer_sequence: u64,
-    /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
+    /// Time of the queued event for the next timer, in nanoseconds since the start of the run. `None` if none is queued.
     pub(super) timer_event_at: Option<u64>,
     /// Events that wait until the process resumes. `None` if it is not paused.
     pub(super) events_while_paused: Option<Vec<NodeEvent<P>>>,
@@ -257,6 +260,18 @@ impl<P: Protocol> RunningProcess<P> {
         }
     }
 
+    /// Pauses the process, unless it is paused already.
+    pub(super) fn pause(&mut self) {
+        if self.events_while_paused.is_none() {
+            self.events_while_paused = Some(Vec::new());
+        }
+    }
+
+    /// Ends any pause, and returns the events that have waited for that.
+    pub(super) fn resume(&mut self) -> Vec<NodeEvent<P>> {
+        self.events_while_paused.take().unwrap_or_default()
+    }
+
     /// Sets a timer. The process gets the input when its clock shows `due`.
     pub(super) fn set_timer(&mut self, due: Instant, input: Input<P>) {
         self.last_timer_sequence += 1;
@@ -266,7 +281,7 @@ impl<P: Protocol> RunningProcess<P> {
     /// Returns the time on the clock of the process at which the next timer or the deadline of the machine is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let first_timer_at = self.timers.first_key_value().map(|((due, _), _)| *due);
-        first_timer_at.into_iter().chain(self.machine.deadline()).min()
+        [first_timer_at, self.machine.deadline()].into_iter().flatten().min()
     }
 
     /// Removes the first timer that is due at `now`, and returns its input.

@@ -99,6 +99,7 @@ pub struct Network {
     /// Names of the hosts. Faults refer to them by number, from 1.
     hosts: Arc<[String]>,
     datagrams: Datagrams,
+    /// The faults, which begin and end as time advances.
     plan: Arc<Plan>,
     effects: Arc<Mutex<Effects>>,
     trace: Arc<Mutex<Trace>>,
@@ -155,7 +156,8 @@ impl Network {
     pub fn with_random_faults(self, until_ms: u64) -> Network {
         let burst_plan =
             faults::bursts::Plan::new(WorldKind::Turmoil, self.host_count(), self.host_count(), until_ms);
-        // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
+        // This also draws kinds that do not affect datagrams, and discards them afterwards. A narrower set would change the
+        // faults of every seed.
         let may_be_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
         let mut faults = burst_plan.fill_with_bursts(self.seed.stream("plan", 0), may_be_drawn);
         faults.retain(|window| affects_datagrams(window.fault.kind()));

@@ -42,12 +42,14 @@ pub(crate) struct Datagrams {
 /// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
 #[derive(Default)]
 struct SocketTable {
+    /// The host of each IP address. An unknown address counts as one of a client.
     hosts: SortedMap<IpAddr, Host>,
     bound_addresses: BTreeSet<SocketAddr>,
     mailboxes: SortedMap<SocketAddr, Mailbox>,
     /// Sequence number of the last datagram.
     last_sequence: u64,
-    /// Whether a process is being dropped. quinn then refuses pending connections, which a crashed process must not do.
+    /// Whether all sends are discarded, because a crashed process is being dropped. quinn's destructors would otherwise send
+    /// refusals of pending connections.
     is_muted: bool,
 }
 
@@ -86,7 +88,7 @@ impl Datagrams {
         lock(&self.sockets).hosts.insert(address, host);
     }
 
-    /// Discards all datagrams until the [end of the process](Self::end_process) that is running.
+    /// Discards all datagrams that are sent from now until [`end_process`](Self::end_process) has dropped the running process.
     #[cfg(feature = "application")]
     pub(crate) fn mute(&self) {
         lock(&self.sockets).is_muted = true;
@@ -235,16 +237,17 @@ impl AsyncUdpSocket for SimSocket {
             }
             return Poll::Pending;
         }
-        let Datagram { sender: from, bytes: datagram } =
+        let Datagram { sender, bytes: datagram } =
             mailbox.in_flight.remove(&first_arrival).expect("it is the first");
         let length = datagram.len().min(bufs[0].len());
         bufs[0][..length].copy_from_slice(&datagram[..length]);
-        meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };
-        Poll::Ready(Ok(1))
+        meta[0] = RecvMeta { addr: sender, len: length, stride: length, ..RecvMeta::default() };
+        let datagram_count = 1;
+        Poll::Ready(Ok(datagram_count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        // With a wildcard, gossip would ask the real operating system which addresses are its own.
+        // This is never a wildcard address. With one, gossip would ask the real operating system which addresses are its own.
         Ok(self.address)
     }
 

@@ -67,18 +67,20 @@ pub(super) struct Event {
 /// Where the arrow of a message ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum End {
-    /// It arrived with this event.
+    /// The message arrived with the event of this number.
     Arrived(usize),
-    /// A copy of it arrived with this event.
+    /// A duplicate of the message arrived with the event of this number.
     Copied(usize),
-    /// It has not arrived so far.
+    /// The message has not arrived so far.
     Open,
 }
 
-/// A message. `from` is the event of its sending.
+/// The arrow of a message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Arrow {
+    /// Number of the event that sends the message.
     pub(super) from: usize,
+    /// Lane of the receiver.
     pub(super) to: Lane,
     pub(super) end: End,
 }
@@ -86,10 +88,14 @@ pub(super) struct Arrow {
 /// A fault with its start and end, in microseconds.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct FaultBand {
+    /// ID of the fault in the plan.
     pub(super) id: u64,
+    /// Name of the kind of fault.
     pub(super) kind: String,
     pub(super) begins: u64,
+    /// `None` while the fault is active.
     pub(super) ends: Option<u64>,
+    /// The lanes of the nodes that the fault names.
     pub(super) lanes: Vec<Lane>,
     pub(super) text: String,
 }
@@ -97,7 +103,8 @@ pub(super) struct FaultBand {
 /// Identifies a message: its sender, its receiver, and a number, which is usually the hash of its bytes.
 ///
 /// For requests of clients and their answers, the number identifies the request. The sender of such an answer is always
-/// [`Lane::World`]. Messages of [other protocols](super::in_words) have numbers of their own.
+/// [`Lane::World`], as a stand-in for whichever node has answered. Messages of [other protocols](super::in_words) have
+/// numbers of their own.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct MessageKey {
     from: Lane,
@@ -111,17 +118,20 @@ impl MessageKey {
     }
 }
 
-/// The picture of a run so far.
+/// The picture of a run so far: the data of its HTML timeline.
+///
+/// Public methods that add something take the simulated time `at` in nanoseconds. The picture stores and returns microseconds.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// The latest events. `first_event_number` is the number of the first of them.
+    /// The latest events, at most `events_max`.
     pub(super) events: VecDeque<Event>,
+    /// Number of the first event in `events`. All earlier ones were dropped.
     pub(super) first_event_number: usize,
     events_max: usize,
     pub(super) arrows: Vec<Arrow>,
-    /// Arrows that have not arrived, by message.
+    /// For each message, the indexes in `arrows` of those that have not arrived, oldest first.
     open_arrows: SortedMap<MessageKey, VecDeque<usize>>,
-    /// The last arrow that arrived, by message. Further arrivals are copies of it.
+    /// For each message, the index in `arrows` of the last one that arrived. Further arrivals are duplicates of it.
     last_arrived_arrows: SortedMap<MessageKey, usize>,
     /// Client request that arrives with the next input.
     expected_request: Option<MessageKey>,
@@ -175,13 +185,13 @@ impl Picture {
     pub fn record(&mut self, at: u64, record: &Record<'_>) {
         let at = at / MICROSECOND;
         match record {
-            // Datagrams are not drawn. The fate of messages in the pure world follows from their arrivals.
+            // These records say what the network does with a message. Arrows are drawn from outputs and inputs instead.
             Record::Datagram { .. } | Record::Message { .. } => {}
-            Record::Start { node, process, refused } => {
-                let text = refused.map_or_else(
-                    || format!("process {process} starts"),
-                    |reason| format!("process {process} does not start: {reason}"),
-                );
+            Record::Start { node, process, refused: refusal_reason } => {
+                let text = match refusal_reason {
+                    None => format!("process {process} starts"),
+                    Some(reason) => format!("process {process} does not start: {reason}"),
+                };
                 self.push(at, Lane::Node(*node), Kind::Start, text);
             }
             Record::Input { node, input, .. } => self.add_input(at, *node, input),
@@ -230,11 +240,10 @@ impl Picture {
 
     /// Marks the last event, an output of a node, as the answer to this request.
     pub fn client_is_answered(&mut self, client: u64, request_id: u64) {
-        if self.events() > 0 {
-            self.begin_arrow(
-                self.events() - 1,
-                MessageKey::new(Lane::World, Lane::Client(client), request_id),
-            );
+        let event_count = self.events();
+        if event_count > 0 {
+            let last_event = event_count - 1;
+            self.begin_arrow(last_event, MessageKey::new(Lane::World, Lane::Client(client), request_id));
         }
     }
 
@@ -247,6 +256,7 @@ impl Picture {
     fn add_input(&mut self, at: u64, node: u64, input: &Input) {
         let lane = Lane::Node(node);
         let expected_request = self.expected_request.take();
+        // An input ends an arrow if it is a message of another node, or the announced request of a client.
         let key = arrival_key(lane, input).or(expected_request);
         let (kind, text) = words::describe_input(input);
         let event = self.push(at, lane, kind, text);
@@ -268,8 +278,11 @@ impl Picture {
         let verb = if begins { "begins" } else { "ends" };
         self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
         if begins {
-            let lanes = fault.target().map_or_else(|| fault.nodes(), |node| vec![node]);
-            let lanes = lanes.into_iter().map(Lane::Node).collect();
+            let nodes = match fault.target() {
+                Some(node) => vec![node],
+                None => fault.nodes(),
+            };
+            let lanes = nodes.into_iter().map(Lane::Node).collect();
             let kind = fault.kind().to_string();
             let text = fault.to_string();
             self.fault_bands.push(FaultBand { id, kind, begins: at, ends: None, lanes, text });
@@ -280,7 +293,7 @@ impl Picture {
 
     /// Adds an event at a time in microseconds, and returns its number.
     pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
-        // While a host is dropped, its time may be unknown, and is then 0.
+        // Keep the events in order: the destructors of a host may not know the time, and then pass 0.
         let at = self.events.back().map_or(at, |last_event| last_event.at.max(at));
         if self.events.len() == self.events_max {
             self.events.pop_front();

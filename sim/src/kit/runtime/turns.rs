@@ -44,6 +44,7 @@ impl State {
     fn switch_thread(&mut self) -> u64 {
         let index = below(&mut self.rng, self.threads.len());
         let next_thread = self.threads.iter().nth(index);
+        // The index is in range, because thread 0 never leaves the set.
         self.running_thread = next_thread.copied().unwrap_or_default();
         self.running_thread
     }

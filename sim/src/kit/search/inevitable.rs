@@ -105,7 +105,7 @@ pub struct Share {
 pub struct Answer {
     /// Failing runs for each time, in the order of time.
     pub shares: Vec<Share>,
-    /// The two neighbouring times between which the share rises most, if it rises by more than chance.
+    /// The steepest rise: the two neighbouring times between which the share rises most. `None` if no rise exceeds chance.
     ///
     /// They were neighbours when the step was found. Later divisions may have added times between them.
     pub step: Option<(Share, Share)>,
@@ -206,11 +206,11 @@ fn steepest_rise(shares: &[Share], runs_per_time: u64) -> Option<(Share, Share)>
 /// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
 /// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
 fn is_significant_rise(before: Share, after: Share, runs_per_time: u64) -> bool {
-    let to_u128 = u128::from;
-    let rise = to_u128(after.failed.saturating_sub(before.failed));
-    let failed_runs = to_u128(before.failed + after.failed);
-    let total_runs = 2 * to_u128(runs_per_time);
-    // A two-proportion z-test for z > 3, squared and multiplied out so that it needs only integers.
+    let rise = u128::from(after.failed.saturating_sub(before.failed));
+    let failed_runs = u128::from(before.failed + after.failed);
+    let total_runs = 2 * u128::from(runs_per_time);
+    // A two-proportion z-test. With the pooled share p = failed_runs / total_runs, z² = rise² / (total_runs * p * (1 - p)).
+    // This is z² > 3², multiplied out so that it needs only integers.
     rise * rise * total_runs > 9 * failed_runs * total_runs.saturating_sub(failed_runs)
 }
 
@@ -222,6 +222,7 @@ fn count_failures(
 ) -> Vec<Share> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     let run_count = to_u64(times.len()) * question.draws;
+    // `each_seed` only spreads the run numbers over threads here. It continues while the closure returns `true`.
     each_seed(0..run_count, UNSHARDED, question.jobs, |run_number| {
         let time_index = to_usize(run_number / question.draws);
         let attempt = run_number % question.draws;
@@ -231,7 +232,7 @@ fn count_failures(
         true
     });
     let to_share =
-        |(at, failure_counts): (&Duration, AtomicU64)| Share { at: *at, failed: failure_counts.into_inner() };
+        |(at, failure_count): (&Duration, AtomicU64)| Share { at: *at, failed: failure_count.into_inner() };
     times.iter().zip(failure_counts).map(to_share).collect()
 }
 

@@ -50,7 +50,8 @@ pub fn shrink_any<S: Shrink, V>(
     fails: &dyn Fn(&S) -> Option<(V, Duration)>,
 ) -> Shrunk<S, V> {
     let run_all = |scenarios: &[S]| scenarios.iter().map(fails).collect();
-    Shrinker { runs_max, jobs: 1, find_failures: &run_all, on_progress: &|_| true }
+    let always_continue = |_: &Shrunk<S, V>| true;
+    Shrinker { runs_max, jobs: 1, find_failures: &run_all, on_progress: &always_continue }
         .shrink(scenario, violation)
 }
 
@@ -60,9 +61,9 @@ type RunResult<V> = Option<(V, Duration)>;
 /// The budget and the callbacks of a search.
 pub(crate) struct Shrinker<'a, S, V> {
     pub(crate) runs_max: u64,
-    /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on it.
+    /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on this number.
     pub(crate) jobs: usize,
-    /// Runs scenarios.
+    /// Runs scenarios, and returns one result for each.
     pub(crate) find_failures: &'a dyn Fn(&[S]) -> Vec<RunResult<V>>,
     /// Receives the smallest scenario so far, and returns whether to continue.
     pub(crate) on_progress: &'a dyn Fn(&Shrunk<S, V>) -> bool,
@@ -86,6 +87,8 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     }
 
     /// Adopts the first candidate that breaks the same rule as the best scenario, and returns its index.
+    ///
+    /// A candidate is `None` if its change does not apply to the best scenario.
     fn adopt_first_failing(&mut self, best: &mut Shrunk<S, V>, candidates: Vec<Option<S>>) -> Option<usize> {
         let runs_left = to_usize(self.runs_max.saturating_sub(best.runs));
         let mut indexes = Vec::new();
@@ -143,7 +146,8 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
                 Some(smaller)
             };
             let candidates = (0..fault_count).step_by(group_size).map(without_group).collect();
-            if self.adopt_first_failing(best, candidates).is_some() {
+            let has_removed_group = self.adopt_first_failing(best, candidates).is_some();
+            if has_removed_group {
                 group_count = group_count.saturating_sub(1).max(2);
             } else if group_size == 1 {
                 return;
@@ -164,6 +168,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         loop {
             let candidates = (first_index..change_count).map(|index| change(&best.scenario, index)).collect();
             let Some(skipped_count) = self.adopt_first_failing(best, candidates) else { return };
+            // The change that has just succeeded is tried again.
             first_index += skipped_count;
         }
     }

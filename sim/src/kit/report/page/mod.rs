@@ -24,6 +24,7 @@ const SCRIPTS: &[(&str, &str)] = scripts!(
     "page.js" "data.js" "messages.js" "past.js" "search.js" "theme.js" "view.js" "draw_lanes.js" "draw_events.js"
     "draw_messages.js" "draw_head.js" "draw.js" "panel.js" "actions.js" "link.js" "keys.js" "pointer.js" "main.js"
 );
+/// The placeholder of the style sheet in the HTML, and its text.
 const STYLE: (&str, &str) = ("/*STYLE*/", include_str!("style.css"));
 const DATA_PLACEHOLDER: &str = "/*RUN*/";
 /// Version of the data format.
@@ -55,7 +56,7 @@ pub struct Verdict {
     pub text: String,
 }
 
-/// Data for the scripts of the page.
+/// Data for the scripts of the page, which read the fields of these types by name. Times are in microseconds.
 #[derive(Serialize)]
 struct Data<'a> {
     format: u32,
@@ -63,13 +64,17 @@ struct Data<'a> {
     command: &'a str,
     about: &'a [String],
     verdict: Option<VerdictData<'a>>,
+    /// Time of the last event.
     end: u64,
     lanes: Vec<LaneData>,
+    /// Names of the kinds of events.
     kinds: &'static [&'static str],
+    /// The texts of events and states, without duplicates.
     strings: Vec<&'a str>,
     events: EventColumns,
     messages: MessageColumns,
     faults: Vec<FaultData<'a>>,
+    /// One entry for each lane.
     states: Vec<StateColumns>,
 }
 
@@ -87,12 +92,16 @@ struct LaneData {
     kind: &'static str,
 }
 
-/// The events. `at` is the time since the previous event.
+/// The events, with one row for each.
 #[derive(Default, Serialize)]
 struct EventColumns {
+    /// Time since the previous event.
     at: Vec<u64>,
+    /// Index in [`Data::lanes`].
     lane: Vec<usize>,
+    /// Index in [`Data::kinds`].
     kind: Vec<usize>,
+    /// Index in [`Data::strings`].
     text: Vec<usize>,
 }
 
@@ -127,6 +136,7 @@ struct FaultData<'a> {
     text: &'a str,
 }
 
+/// The states of one node: a row for each [`NodeView`], with the time at which it began.
 #[derive(Default, Serialize)]
 struct StateColumns {
     at: Vec<u64>,
@@ -137,12 +147,14 @@ struct StateColumns {
     applied: Vec<i64>,
     epoch: Vec<i64>,
     high_watermark: Vec<i64>,
+    /// Index in [`Data::strings`].
     text: Vec<usize>,
 }
 
 /// All texts of the page, without duplicates.
 #[derive(Default)]
 struct Texts<'a> {
+    /// The index of each text in `in_order`.
     indexes: SortedMap<&'a str, usize>,
     in_order: Vec<&'a str>,
 }
@@ -159,32 +171,33 @@ impl<'a> Texts<'a> {
 /// Formats a picture as an HTML page.
 #[must_use]
 pub fn html(picture: &Picture, caption: &Caption) -> String {
-    let mut truncated_picture;
-    let mut picture = picture;
     let text_bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
-    if text_bytes > TEXT_BYTES_MAX {
-        truncated_picture = picture.clone();
-        for event in &mut truncated_picture.events {
-            event.text =
-                words::truncate(core::mem::take(&mut event.text), TEXT_BYTES_MAX / picture.events.len());
-        }
-        picture = &truncated_picture;
-    }
-    let data = serde_json::to_string(&data(picture, caption)).expect("the data are numbers and texts");
+    let picture = if text_bytes > TEXT_BYTES_MAX { &with_truncated_texts(picture) } else { picture };
+    let json = serde_json::to_string(&page_data(picture, caption)).expect("the data are numbers and texts");
     // No text may close the HTML element that contains the data.
-    let data = data.replace("</", "<\\/").replace("<!--", "<\\u0021--");
+    let json = json.replace("</", "<\\/").replace("<!--", "<\\u0021--");
     let assets = SCRIPTS.iter().chain([&STYLE]);
     let page = assets.fold(PAGE.to_owned(), |page, (placeholder, asset)| page.replace(placeholder, asset));
-    page.replace(DATA_PLACEHOLDER, &data)
+    page.replace(DATA_PLACEHOLDER, &json)
 }
 
-fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
+/// Returns a copy of a picture in which each event has an equal share of [`TEXT_BYTES_MAX`].
+fn with_truncated_texts(picture: &Picture) -> Picture {
+    let bytes_per_event = TEXT_BYTES_MAX / picture.events.len();
+    let mut truncated_picture = picture.clone();
+    for event in &mut truncated_picture.events {
+        event.text = words::truncate(core::mem::take(&mut event.text), bytes_per_event);
+    }
+    truncated_picture
+}
+
+fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
     let lanes = lanes_of(picture);
     let lane_indexes: SortedMap<Lane, usize> =
         lanes.iter().enumerate().map(|(index, lane)| (*lane, index)).collect();
     let mut texts = Texts::default();
     let events = event_columns(picture, &lane_indexes, &mut texts);
-    let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
+    let states = lanes.iter().map(|lane| state_columns(picture.node_views.get(lane), &mut texts)).collect();
     let last_event_at = picture.last_at();
     let verdict = caption.verdict.as_ref();
     let last_event_index = picture.events.len().saturating_sub(1);
@@ -261,7 +274,7 @@ fn message_columns(
     columns
 }
 
-fn states<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a>) -> StateColumns {
+fn state_columns<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a>) -> StateColumns {
     let mut columns = StateColumns::default();
     let Some(node_views) = node_views else { return columns };
     for (at, node_view) in node_views {
@@ -300,9 +313,9 @@ impl LaneData {
 }
 
 impl FaultData<'_> {
-    fn of<'a>(band: &'a FaultBand, lanes: &SortedMap<Lane, usize>) -> FaultData<'a> {
+    fn of<'a>(band: &'a FaultBand, lane_indexes: &SortedMap<Lane, usize>) -> FaultData<'a> {
         let FaultBand { kind, begins, ends, lanes: affected_lanes, text, .. } = band;
-        let lanes = affected_lanes.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
+        let lanes = affected_lanes.iter().filter_map(|lane| lane_indexes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }
     }
 }
