@@ -502,7 +502,7 @@ fn private_doors() -> BTreeMap<String, bool> {
 #[test]
 fn drivers_use_only_the_documented_interface() {
     // Neither drives a node: one translates for the released trait `Disk`, and the other is the checker of images.
-    let exceptions = [("src/driver/disk/adapter.rs", "open_for_disk"), ("pure/process.rs", "replace_node")];
+    let exceptions = [("src/driver/disk/adapter.rs", "unpack_for_disk"), ("pure/process.rs", "replace_node")];
     let doors = private_doors();
     assert!(exceptions.iter().all(|(_, name)| doors.get(*name) == Some(&false)), "{doors:?}");
     let mut complaints = Vec::new();

@@ -21,7 +21,9 @@ use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 use crate::base::time::WallSeconds;
 use crate::partition::records::{self, Record, RecordsError};
 use crate::partition::replica::io::Batch;
-use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError, start_in};
+use crate::partition::replicas::io::{
+    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_in,
+};
 
 /// The position at which a consumer starts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -168,7 +170,7 @@ impl Reader {
         let fetch_offset = match self.fetch_offset() {
             Some(fetch_offset) => fetch_offset,
             None if self.start == Some(StartAt::Latest) => return PartitionRequest::Offsets,
-            None => return PartitionRequest::Consume(Consume::FINDS_START),
+            None => return PartitionRequest::Consume(Consume::LOG_START_PROBE),
         };
         // A probe of the bisection needs only one batch, and the leader always returns the first.
         let bytes_max = if matches!(self.validation, Validation::Bisecting { .. }) { 1 } else { bytes_max };
@@ -286,7 +288,7 @@ impl Reader {
         let offset = match (self.start, answer) {
             (Some(StartAt::Latest), Ok(Answer::Offsets { high_watermark, .. })) => Some(*high_watermark),
             (Some(StartAt::Latest), _) => None,
-            (_, answer) => start_in(answer),
+            (_, answer) => log_start_in(answer),
         };
         match (offset, answer) {
             (Some(offset), _) => {

@@ -283,10 +283,10 @@ impl Admission {
 
 impl Enrollment {
     /// Returns whether a change would have an effect.
-    pub(crate) fn is_needed(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
+    pub(crate) fn would_have_effect(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
         match change {
             Change::Create { key, .. } if self.tokens.contains_key(key) => Ok(false),
-            Change::Create { .. } if self.expiries(now).count() >= TOKENS_OR_ADMISSIONS_MAX => {
+            Change::Create { .. } if self.valid_token_expiries(now).count() >= TOKENS_OR_ADMISSIONS_MAX => {
                 Err(JoinRefusal::Full)
             }
             Change::Create { .. } | Change::Tick => Ok(true),
@@ -332,7 +332,7 @@ impl Enrollment {
     pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
         self.tokens.retain(|_, token| now < token.expires_at.saturating_add(RETENTION_TIME));
         self.admissions.retain(|_, admission| now < admission.expires_at);
-        if self.is_needed(now, change) != Ok(true) {
+        if self.would_have_effect(now, change) != Ok(true) {
             return;
         }
         match change.clone() {
@@ -400,7 +400,7 @@ impl Enrollment {
     }
 
     /// Returns the times at which the tokens expire that are valid at `now`.
-    pub(crate) fn expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
+    pub(crate) fn valid_token_expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
         self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires_at)
     }
 

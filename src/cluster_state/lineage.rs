@@ -265,7 +265,7 @@ pub(crate) fn random_cluster_id(seed: Seed) -> ClusterId {
 }
 
 /// Returns the highest node ID that a lost log may have assigned, if the log at `index` continues after a loss.
-pub(crate) fn last_id_before(index: LogIndex) -> Option<NodeId> {
+pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
     NodeId::new(seconds_of_leap(index)? * NODES_PER_SECOND)
 }
 

@@ -194,7 +194,7 @@ impl NodeFolder {
         }
         let is_inspected = inspection.is_some();
         let (replaces, mut silent_voters) = match inspection {
-            Some(inspection) => (inspection.former.map(|former| former.node), inspection.silent),
+            Some(inspection) => (inspection.replaced_member.map(|former| former.node), inspection.silent),
             None => (None, Vec::new()),
         };
         silent_voters.retain(|voter| Some(*voter) != replaces);
@@ -373,7 +373,7 @@ impl NodeFolder {
         let bind_address = existing_file
             .map_or_else(|| template::bind_address(&config.address), |file| file.settings.bind_address);
         let inspection = config.inspect(&environment()?, &key, bind_address).await?;
-        let former = inspection.as_ref().and_then(|inspection| inspection.former.as_ref());
+        let former = inspection.as_ref().and_then(|inspection| inspection.replaced_member.as_ref());
         config.replaces = former.map(|former| former.node).or(config.replaces);
         config.timeout = config.timeout.saturating_sub(started_at.elapsed()).max(REQUEST_TIMEOUT);
         let environment = environment()?;
@@ -438,7 +438,7 @@ impl NodeFolder {
             welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
         peers.sort();
         peers.dedup();
-        let former = inspection.and_then(|inspection| inspection.former.as_ref());
+        let former = inspection.and_then(|inspection| inspection.replaced_member.as_ref());
         let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
         let is_learner = self.is_learner || former.is_some_and(|former| !former.votes);
         let mut changes = template::placement_settings(rack, is_learner);

@@ -37,7 +37,7 @@ use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
 use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_keys, system_entropy};
-use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, restart_restore};
+use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, discard_store_for_restore};
 
 /// Name of the configuration file while the data is being restored.
 const STAGED_FILE: &str = "node.yaml.restoring";
@@ -122,7 +122,7 @@ impl NodeFolder {
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_FILE).exists();
         if was_interrupted {
             // No node has used the data of the earlier attempt, so it is discarded.
-            restart_restore(&data_folder)?;
+            discard_store_for_restore(&data_folder)?;
         }
         check_vacant(&data_folder)?;
         let (credentials, trust_file) =
@@ -146,7 +146,7 @@ impl NodeFolder {
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
         if let Err(error) = self.write_data_marker() {
             // The restored data is discarded, because a repeated restore would reject a directory that has data.
-            restart_restore(&data_folder)?;
+            discard_store_for_restore(&data_folder)?;
             return Err(self.io_error(error).into());
         }
         drop(data_folder);

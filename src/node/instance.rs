@@ -48,7 +48,7 @@ pub struct Node<S> {
 impl<S> Node<S> {
     pub(super) fn from_parts(cx: Context, state: State, state_machine: S) -> Node<S> {
         let host = Host::new(TypedSlot::new(state_machine));
-        Node { core: CoreWith { cx, state, halted: None, first_election: None, host } }
+        Node { core: CoreWith { cx, state, halted: None, first_election_timeout: None, host } }
     }
 }
 

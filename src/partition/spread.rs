@@ -36,7 +36,7 @@ impl<'a> Racks<'a> {
     #[cfg(feature = "driver-core")]
     pub(crate) fn is_under_replicated(&self, partition: &super::metadata::Partition, factor: u16) -> bool {
         partition.in_sync.len() < partition.replicas.len().max(factor.into())
-            || self.crowding(partition.settled()).is_some()
+            || self.crowding(partition.original_replicas()).is_some()
     }
 
     /// Returns the rack with the most of these replicas, if one of them could move to a rack that has at least two fewer.

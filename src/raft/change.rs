@@ -53,7 +53,7 @@ impl Raft {
     /// Returns the index of the next entry that each member needs. Empty unless this node leads.
     ///
     /// A member that is receiving a snapshot needs the entries after it.
-    pub(crate) fn next_entries(&self) -> Vec<(NodeId, LogIndex)> {
+    pub(crate) fn next_indexes(&self) -> Vec<(NodeId, LogIndex)> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }

@@ -364,7 +364,7 @@ impl Raft {
     }
 
     /// Handles the equivalent of `count` [`Input::Note`]s with the same command, in one step.
-    pub(crate) fn append_notes(&mut self, now: Instant, command: Bytes, count: usize) {
+    pub(crate) fn append_internal_entries(&mut self, now: Instant, command: Bytes, count: usize) {
         self.begin_input(now);
         self.propose_internal(command, count);
         self.end_input();

@@ -34,7 +34,7 @@ use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
 
 /// Maximum work for committed entries in one step, unless the last one exceeds it. Each entry counts as 1, and its
-/// changes are [added](Raft::note_work).
+/// changes are [added](Raft::record_apply_work).
 const WORK_PER_STEP: usize = 2048;
 /// Maximum number of entries in one output. They count as work even if they are postponed, so they must not fill a step.
 const ENTRIES_PER_OUTPUT: usize = 128;
@@ -98,7 +98,7 @@ impl Raft {
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
             self.track_changes(&committed);
             if self.caller_reads_entries {
-                self.note_work(committed.len());
+                self.record_apply_work(committed.len());
             } else {
                 self.committed_queue.extend(committed);
             }
@@ -153,18 +153,18 @@ impl Raft {
     }
 
     /// Returns the index up to which entries are committed and durable, so that they may be applied.
-    pub(crate) fn applicable(&self) -> LogIndex {
+    pub(crate) fn applicable_index(&self) -> LogIndex {
         LogIndex::new(self.last_ready_commit_index)
     }
 
-    /// Returns up to `entries_max` [applicable](Self::applicable) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
+    /// Returns up to `entries_max` [applicable](Self::applicable_index) entries after an index, with at most `bytes_max` bytes unless the first one is larger.
     pub(crate) fn applicable_after(
         &self,
         index: LogIndex,
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        self.raw.store().read(index.next(), self.applicable(), entries_max, bytes_max)
+        self.raw.store().read(index.next(), self.applicable_index(), entries_max, bytes_max)
     }
 
     /// Returns whether the caller has too many committed entries to apply for this node to campaign. raft-rs would read all of
@@ -182,7 +182,7 @@ impl Raft {
     }
 
     /// Adds the work that applying a committed entry has caused, beyond 1 for the entry.
-    pub(crate) fn note_work(&mut self, work: usize) {
+    pub(crate) fn record_apply_work(&mut self, work: usize) {
         self.apply_work_in_step = self.apply_work_in_step.saturating_add(work);
     }
 

@@ -273,6 +273,6 @@ fn postponed_entries_leave_room_in_the_next_step() {
     raft.postpone(core::iter::repeat_n(entries[0].clone(), 10_000));
     raft.begin_turn();
     assert_matches!(raft.poll(), Some(Output::Commit(_)));
-    raft.note_work(1);
+    raft.record_apply_work(1);
     assert!(!raft.is_step_full());
 }

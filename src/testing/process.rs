@@ -56,10 +56,11 @@ impl Process {
         let partition_host_id = builder.config.partitioning.is_some().then_some(builder.config.id);
         // The first elections are staggered (50 ms, 200 ms, …), in case a request for votes arrives before the bootstrap. A
         // recording could not replay this.
-        let first_election = builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
+        let first_election_timeout =
+            builder.recorder.is_none().then(|| Duration::from_millis(150 * id - 100));
         let settings = NodeSettings {
             open_socket,
-            options: StartOptions { first_election, ..StartOptions::default() },
+            options: StartOptions { first_election_timeout, ..StartOptions::default() },
             shared: Some(SharedSettings::default()),
             ..builder.into()
         };

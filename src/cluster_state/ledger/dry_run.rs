@@ -17,7 +17,7 @@ pub(crate) struct DryRun {
 }
 
 impl DryRun {
-    /// Applies an entry as [`ClusterState::apply_by`](super::ClusterState::apply_by) does, and passes its effects to
+    /// Applies an entry as [`ClusterState::apply_with_callback`](super::ClusterState::apply_with_callback) does, and passes its effects to
     /// `perform`.
     ///
     /// Returns whether another entry may follow. None may after one that can change the feature level or halt the node,
@@ -49,7 +49,7 @@ impl DryRun {
         };
         // The metadata is not copied, so its commands are skipped.
         let apply_metadata = |_: &_| (Ok(Outcome::Same), Vec::new());
-        let applied = self.sessions.apply_by(level, entry.at, content, on_call, apply_metadata);
+        let applied = self.sessions.apply_with_callback(level, entry.at, content, on_call, apply_metadata);
         !ends_dry_run && !matches!(applied, Applied::Metadata(_))
     }
 }

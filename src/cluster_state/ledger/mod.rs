@@ -36,7 +36,7 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::lineage::{
-    Coexistence, ForcedRecovery, GenerationInfo, Lineage, Succession, last_id_before,
+    Coexistence, ForcedRecovery, GenerationInfo, Lineage, Succession, highest_id_of_lost_log,
 };
 use crate::cluster_state::session::{
     Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only, time_of_cluster_entry,
@@ -165,7 +165,7 @@ impl ClusterState {
 
     /// Applies the log entry at `at`, and calls `execute` if it has a new command for the state machine.
     pub fn apply(&mut self, at: Position, entry: &[u8], execute: impl FnOnce(&[u8]) -> Bytes) -> Applied {
-        self.apply_by(at, entry, commands_only(execute))
+        self.apply_with_callback(at, entry, commands_only(execute))
     }
 
     /// Applies the log entry at `at` to both the cluster state and the state machine.
@@ -184,7 +184,7 @@ impl ClusterState {
         machine: &mut dyn StateMachine,
     ) -> Applied {
         let version_before = self.version();
-        self.apply_by(at, entry, |context, call| {
+        self.apply_with_callback(at, entry, |context, call| {
             let Some(effect) = Effect::of(&context, call, version_before) else { return Bytes::new() };
             effect.perform(&context, machine).unwrap_or_else(|error| panic!("{error}"))
         })
@@ -199,7 +199,7 @@ impl ClusterState {
     }
 
     /// Applies the entry at `at`, and passes each resulting call of the state machine to `on_call`.
-    pub(crate) fn apply_by(
+    pub(crate) fn apply_with_callback(
         &mut self,
         at: Position,
         entry: &[u8],
@@ -239,7 +239,8 @@ impl ClusterState {
             }
             on_call(context_of(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
         };
-        let applied = self.sessions.apply_by(feature_level, at, entry, handle_call, apply_metadata);
+        let applied =
+            self.sessions.apply_with_callback(feature_level, at, entry, handle_call, apply_metadata);
         if let Some(change) = replication_factor_change {
             self.metadata.set_factor(change);
         }
@@ -293,7 +294,7 @@ impl ClusterState {
             .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
         let last_assigned = if has_used_join_tokens || did_assign_before_last_recovery {
-            last_id_before(resume_index).max(self.enrollment.last)
+            highest_id_of_lost_log(resume_index).max(self.enrollment.last)
         } else {
             None
         };
@@ -391,7 +392,7 @@ impl ClusterState {
         let coexistence = self.coexistence.clone();
         let virtual_nodes = self.virtual_nodes;
         move |machine_state| {
-            let metadata = metadata.into_writable();
+            let metadata = metadata.into_serializable();
             let optional_parts = OptionalParts {
                 enrollment: &enrollment,
                 id,
@@ -440,7 +441,7 @@ impl ClusterState {
     }
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
-    pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
+    pub(crate) fn machine_state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
         split_snapshot(snapshot).map(|parts| parts.machine_state)
     }
 
@@ -498,7 +499,7 @@ fn undecodable(error: codec::CodecError) -> RestoreError {
 
 /// Encodes a copy of the metadata, as [`ClusterState::metadata_snapshot`] does.
 pub(crate) fn encode_metadata(metadata: Shared) -> Bytes {
-    Bytes::from(codec::encode(&metadata.into_writable()))
+    Bytes::from(codec::encode(&metadata.into_serializable()))
 }
 
 /// The parts of the cluster state that a snapshot has only if they, or later ones, are in use.

@@ -102,7 +102,7 @@ pub(crate) enum Call<'a> {
     Control(&'a ControlEntry),
 }
 
-/// Returns a function for [`Sessions::apply_by`] that passes on the command and ignores the end of sessions.
+/// Returns a function for [`Sessions::apply_with_callback`] that passes on the command and ignores the end of sessions.
 pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
     // The `Option` lets an `FnMut` consume the `FnOnce`.
     let mut execute = Some(execute);
@@ -193,12 +193,18 @@ impl Sessions {
         execute: impl FnOnce(&[u8]) -> Bytes,
         apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        self.apply_by(metadata::FEATURE_LEVEL_FIRST, at, entry, commands_only(execute), apply_metadata)
+        self.apply_with_callback(
+            metadata::FEATURE_LEVEL_FIRST,
+            at,
+            entry,
+            commands_only(execute),
+            apply_metadata,
+        )
     }
 
     /// Applies an entry with the semantics of feature level `feature_level`. Passes each effect on the state machine to `on_call`,
     /// with the cluster time.
-    pub(crate) fn apply_by(
+    pub(crate) fn apply_with_callback(
         &mut self,
         feature_level: u16,
         at: Position,

@@ -192,7 +192,7 @@ impl Leases {
         self.index += 1;
         let at = Position { index: LogIndex::new(self.index), term: Term::new(1) };
         let learned = &mut self.learned;
-        self.sessions.apply_by(
+        self.sessions.apply_with_callback(
             self.level,
             at,
             entry,

@@ -30,7 +30,7 @@ impl<D> DiskWorkers<D> {
 
 impl<D: Disk> Workers for DiskWorkers<D> {
     fn start_task(&mut self, task: StoreTask, kind: OperationKind) {
-        let (operation, receipt) = task.open_for_disk();
+        let (operation, receipt) = task.unpack_for_disk();
         self.ready_results.push_back(receipt);
         match operation {
             StoreOperation::Write(batch) if kind == OperationKind::LoneWrite => {
@@ -54,7 +54,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
     }
 
     fn start_job(&mut self, job: NodeJob) {
-        let (work, receipt) = job.open_for_disk();
+        let (work, receipt) = job.unpack_for_disk();
         self.ready_results.push_back(receipt);
         match work {
             JobWork::BuildSnapshot(job) => self.disk.build(job),

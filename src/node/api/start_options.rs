@@ -24,5 +24,5 @@ pub struct StartOptions {
     /// Size of the hash ring that the clients of a new cluster use.
     pub(crate) virtual_nodes: Option<u32>,
     /// Election timeout after the bootstrap, which a test cluster shortens.
-    pub(crate) first_election: Option<Duration>,
+    pub(crate) first_election_timeout: Option<Duration>,
 }

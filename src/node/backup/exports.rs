@@ -172,7 +172,7 @@ fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Sour
     let raft = cx.raft.as_ref()?;
     let snapshot = cx.snapshot.as_ref()?;
     let is_view_outdated = snapshot.at != session.snapshot_position || cx.lacks_state;
-    if cx.is_on_disk && is_view_outdated {
+    if cx.has_database && is_view_outdated {
         return None;
     }
     let entries = raft.committed_after(snapshot.at.index)?;
@@ -186,7 +186,7 @@ fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Sour
         membership: snapshot.membership.clone(),
         term: raft.standing().term,
         last: entries.last(),
-        has_database: cx.is_on_disk,
+        has_database: cx.has_database,
     };
     // No job of this export is running, so the lock is free.
     let mut export = lock(cx.jobs.exports.entry(export_id).or_default());

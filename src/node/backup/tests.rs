@@ -82,7 +82,7 @@ fn run_job(node: &mut Node<KeyValue>) -> ExportResult {
 fn export_is_rejected_if_the_node_lacks_its_state_before_or_after_the_view_is_opened() {
     let mut node = follower();
     let busy = [(1, Reply::Rejected(Rejection::Busy))];
-    node.core.cx.is_on_disk = true;
+    node.core.cx.has_database = true;
     ask(&mut node, BEGIN);
     node.core.cx.lacks_state = true;
     assert_eq!(run_job(&mut node), ExportResult::Opened);

@@ -18,7 +18,7 @@ use crate::cluster_state::session::ClusterTime;
 use crate::node::protocol::fitness::Fitness;
 use crate::node::protocol::message::{Greeting, HashPoll, Sighting};
 use crate::partition::controller::{DiskQuery, DiskReport};
-use crate::partition::replicas::traffic::Restart;
+use crate::partition::replicas::message::OutOfRangeResponse;
 
 // An extension is encoded like a log entry of one of these two kinds.
 const MEMBER_RECORD_ENTRY: u32 = 3;
@@ -34,7 +34,7 @@ const GREETING: u32 = 65;
 const SUPERSEDED: u32 = 66;
 const SENDER_LINEAGE: u32 = 67;
 // Release 0.1.4 uses 68.
-const RESTART: u32 = 69;
+const OUT_OF_RANGE_RESPONSE: u32 = 69;
 const EQUAL_AGES: u32 = 70;
 const COMMAND_LIMIT: u32 = 71;
 const HASH_POLL: u32 = 72;
@@ -62,7 +62,7 @@ pub(super) enum Extension {
     SenderLineage(Lineage),
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
-    Restart(Restart),
+    OutOfRangeResponse(OutOfRangeResponse),
     OlderCluster {
         node: NodeId,
         is_final: bool,
@@ -93,7 +93,7 @@ impl Extension {
             Extension::SenderLineage(lineage) => encode_control(SENDER_LINEAGE, lineage),
             Extension::DiskQuery(query) => encode_control(DISK_QUERY, query),
             Extension::DiskReport(report) => encode_control(DISK_REPORT, report),
-            Extension::Restart(restart) => encode_control(RESTART, restart),
+            Extension::OutOfRangeResponse(response) => encode_control(OUT_OF_RANGE_RESPONSE, response),
             Extension::EqualAges => encode_control(EQUAL_AGES, &()),
             Extension::CommandLimit(limit) => encode_control(COMMAND_LIMIT, limit),
             Extension::HashPoll(poll) => encode_control(HASH_POLL, poll),
@@ -126,7 +126,7 @@ impl Extension {
                 GREETING => Extension::Greeting(decode_next(&mut entry)?),
                 SUPERSEDED => Extension::Superseded(decode_next(&mut entry)?),
                 SENDER_LINEAGE => Extension::SenderLineage(decode_next(&mut entry)?),
-                RESTART => Extension::Restart(decode_next(&mut entry)?),
+                OUT_OF_RANGE_RESPONSE => Extension::OutOfRangeResponse(decode_next(&mut entry)?),
                 DISK_QUERY => Extension::DiskQuery(decode_next(&mut entry)?),
                 DISK_REPORT => Extension::DiskReport(decode_next(&mut entry)?),
                 EQUAL_AGES => Extension::EqualAges,

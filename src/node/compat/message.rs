@@ -12,7 +12,7 @@ use crate::cluster_state::session::Proposal;
 use crate::node::protocol::message::{Introduction, PeerMessage, Probe, StateMessage};
 use crate::node::protocol::request::Submitted;
 use crate::node::{CallId, Message, Reply, SnapshotMessage, SnapshotMeta};
-use crate::partition::replicas::traffic::Traffic;
+use crate::partition::replicas::message::ReplicaMessage;
 use crate::raft::{Content, Entry, Membership, Position};
 
 /// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
@@ -92,8 +92,10 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Dismissed { node } => Message::Dismissed { node },
         PeerMessage::Beat(heartbeat) => Message::Beat(heartbeat),
         PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
-        PeerMessage::Replicas(Traffic::Restart(restart)) => encode_extension(Extension::Restart(restart)),
-        PeerMessage::Replicas(traffic) => Message::Records(records::encode_traffic(traffic)),
+        PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(response)) => {
+            encode_extension(Extension::OutOfRangeResponse(response))
+        }
+        PeerMessage::Replicas(message) => Message::Records(records::encode_replica_message(message)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
         PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply }) => {
             let extensions = [Extension::Introduction { rules, wants_reply }]
@@ -167,7 +169,9 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         Extension::Superseded(later_lineage) => PeerMessage::Superseded(later_lineage),
         Extension::DiskQuery(query) => PeerMessage::DiskQuery(query),
         Extension::DiskReport(report) => PeerMessage::DiskReport(report),
-        Extension::Restart(restart) => PeerMessage::Replicas(Traffic::Restart(restart)),
+        Extension::OutOfRangeResponse(response) => {
+            PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(response))
+        }
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
             PeerMessage::ClusterAge { time, listing, applied: entries[0].at }

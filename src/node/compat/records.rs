@@ -9,7 +9,7 @@ use crate::node::protocol::message::{PeerMessage, RepairMessage, RepairRequest};
 use crate::partition::replica::io::{Answer, Fetch, FetchRefusal, Fetched};
 use crate::partition::replicas::Replicas;
 use crate::partition::replicas::io::{Delivery, Message, Output};
-use crate::partition::replicas::traffic::{Action, Traffic, WindowProbe};
+use crate::partition::replicas::message::{Action, ReplicaMessage, WindowProbe};
 
 /// Leader epoch of the fetch that asks for a repair.
 const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
@@ -39,21 +39,21 @@ pub(super) fn decode(mut message: Message) -> PeerMessage {
             }
         }
     }
-    PeerMessage::Replicas(decode_traffic(message))
+    PeerMessage::Replicas(decode_replica_message(message))
 }
 
-fn decode_traffic(message: Message) -> Traffic {
+fn decode_replica_message(message: Message) -> ReplicaMessage {
     let probe_in = |fetch: &Fetch| WindowProbe { session: fetch.session, number: fetch.at.value() };
     match &message {
         Message::Fetch(fetches) if let [(PROBE_PARTITION, fetch)] = &fetches[..] => {
-            Traffic::Probe(probe_in(fetch))
+            ReplicaMessage::Probe(probe_in(fetch))
         }
         Message::Fetched(deliveries)
             if let [Delivery { partition: PROBE_PARTITION, fetched, .. }] = &deliveries[..] =>
         {
-            Traffic::Echo(probe_in(&fetched.fetch))
+            ReplicaMessage::Echo(probe_in(&fetched.fetch))
         }
-        Message::Fetch(_) | Message::Fetched(_) => Traffic::Replication(message),
+        Message::Fetch(_) | Message::Fetched(_) => ReplicaMessage::Replication(message),
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
 /// Returns the released form of a message.
 ///
 /// That form omits the tombstones of an out-of-range response, so a node sends such a response as an extension.
-pub(super) fn encode_traffic(traffic: Traffic) -> Message {
+pub(super) fn encode_replica_message(message: ReplicaMessage) -> Message {
     let fetch_for = |probe: WindowProbe| Fetch {
         session: probe.session,
         leader_epoch: LeaderEpoch::default(),
@@ -87,11 +87,11 @@ pub(super) fn encode_traffic(traffic: Traffic) -> Message {
         last_epoch: None,
         knows: Default::default(),
     };
-    match traffic {
-        Traffic::Replication(message) => message,
-        Traffic::Restart(restart) => Message::Fetched(vec![restart.delivery()]),
-        Traffic::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, fetch_for(probe))]),
-        Traffic::Echo(probe) => {
+    match message {
+        ReplicaMessage::Replication(message) => message,
+        ReplicaMessage::OutOfRangeResponse(response) => Message::Fetched(vec![response.delivery()]),
+        ReplicaMessage::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, fetch_for(probe))]),
+        ReplicaMessage::Echo(probe) => {
             let fetched =
                 Fetched { fetch: fetch_for(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };
             Message::Fetched(vec![Delivery { partition: PROBE_PARTITION, fetched, records: Vec::new() }])
@@ -102,13 +102,13 @@ pub(super) fn encode_traffic(traffic: Traffic) -> Message {
 impl Replicas {
     /// Handles a message from another node.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        self.handle_traffic(now, from, decode_traffic(message));
+        self.handle_replica_message(now, from, decode_replica_message(message));
     }
 
     /// Takes the next output.
     pub fn poll(&mut self) -> Option<Output> {
         Some(match self.poll_action()? {
-            Action::Send { to, traffic } => Output::Send { to, message: encode_traffic(traffic) },
+            Action::Send { to, message } => Output::Send { to, message: encode_replica_message(message) },
             Action::Other(output) => output,
         })
     }

@@ -42,7 +42,7 @@ use crate::partition::controller::{DiskQuery, DiskReport, LogReport};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError, Produce};
-use crate::partition::replicas::traffic::{Traffic, WindowProbe};
+use crate::partition::replicas::message::{ReplicaMessage, WindowProbe};
 use crate::partition::upkeep::{Capacity, UpkeepResult};
 use crate::raft::Position;
 
@@ -232,8 +232,8 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         ("cluster-age", age),
         ("repair-request", PeerMessage::Repair(RepairMessage::Request(repair.clone()))),
         ("repair-answer", PeerMessage::Repair(RepairMessage::Answer(repair, Vec::new()))),
-        ("window-probe", PeerMessage::Replicas(Traffic::Probe(WindowProbe { session, number: 1 }))),
-        ("window-echo", PeerMessage::Replicas(Traffic::Echo(WindowProbe { session, number: 1 }))),
+        ("window-probe", PeerMessage::Replicas(ReplicaMessage::Probe(WindowProbe { session, number: 1 }))),
+        ("window-echo", PeerMessage::Replicas(ReplicaMessage::Echo(WindowProbe { session, number: 1 }))),
     ]
 }
 

@@ -65,7 +65,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Last index applied to the state machine and the sessions. raft-rs may learn of it a little later.
     pub(super) applied: LogIndex,
     /// Bytes of commands applied, and of records written or deleted, since the last snapshot was begun.
-    pub(super) applied_bytes: u64,
+    pub(super) bytes_since_snapshot: u64,
     /// Index of the last entry that may hold an operator's decision about which members vote. Until that entry is applied, the
     /// member directory of this leader may be out of date.
     pub(super) last_decision_index: LogIndex,
@@ -74,10 +74,10 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// `None` unless this node leads.
     pub(super) leadership_start: Option<LeadershipStart>,
     /// Last term in which this node was asked to transfer its leadership.
-    pub(super) transfer_term: Option<Term>,
+    pub(super) leadership_transfer_term: Option<Term>,
     pub(super) driver: DriverCapabilities,
     /// Whether the state machine keeps its state in a database on disk.
-    pub(super) is_on_disk: bool,
+    pub(super) has_database: bool,
     /// Whether the database may lack the state, so that the node must verify or fetch it first.
     pub(super) lacks_state: bool,
     pub(super) database: DatabaseStatus,
@@ -125,13 +125,13 @@ impl<R, J> Context<R, J> {
             access: self.access.clone(),
             snapshot: self.snapshot.clone(),
             applied: self.applied,
-            applied_bytes: self.applied_bytes,
+            bytes_since_snapshot: self.bytes_since_snapshot,
             last_decision_index: self.last_decision_index,
             bootstrapped_at: self.bootstrapped_at,
             leadership_start: self.leadership_start,
-            transfer_term: self.transfer_term,
+            leadership_transfer_term: self.leadership_transfer_term,
             driver: self.driver,
-            is_on_disk: self.is_on_disk,
+            has_database: self.has_database,
             lacks_state: self.lacks_state,
             database: self.database.clone(),
             state_bytes_sent: self.state_bytes_sent,
@@ -170,13 +170,13 @@ impl Context {
             access: LoggedPolicy { secret: seed.stream("fingerprints", 0).draw(), ..LoggedPolicy::default() },
             snapshot: None,
             applied: LogIndex::default(),
-            applied_bytes: 0,
+            bytes_since_snapshot: 0,
             last_decision_index: LogIndex::default(),
             bootstrapped_at: None,
             leadership_start: None,
-            transfer_term: None,
+            leadership_transfer_term: None,
             driver: DriverCapabilities::default(),
-            is_on_disk: false,
+            has_database: false,
             lacks_state: false,
             database: DatabaseStatus::default(),
             state_bytes_sent: 0,
@@ -318,7 +318,7 @@ impl Context {
     /// Passes an input to Raft, if consensus has started.
     pub(super) fn handle_raft(&mut self, input: raft::Input) {
         if matches!(input, raft::Input::HandOver(_)) {
-            self.transfer_term = self.soft_state().map(|soft_state| soft_state.term);
+            self.leadership_transfer_term = self.soft_state().map(|soft_state| soft_state.term);
         }
         if let Some(raft) = &mut self.raft {
             raft.handle(self.now, input);
@@ -338,7 +338,7 @@ impl Context {
     /// Counts extra work towards the budget of this step. One unit is the work of applying an ordinary entry.
     pub(super) fn count_work(&mut self, work: usize) {
         if let Some(raft) = &mut self.raft {
-            raft.note_work(work);
+            raft.record_apply_work(work);
         }
     }
 

@@ -193,7 +193,7 @@ impl Executor {
     }
 
     /// Takes back the read-only calls that a task has not reached.
-    pub(super) fn push_back_unanswered(&mut self, queued_calls: impl DoubleEndedIterator<Item = QueuedCall>) {
+    pub(super) fn requeue_unanswered(&mut self, queued_calls: impl DoubleEndedIterator<Item = QueuedCall>) {
         for queued_call in queued_calls.rev() {
             self.on_queued(&queued_call.call);
             self.read_only_calls.push_front(queued_call);
@@ -261,7 +261,7 @@ impl Executor {
             self.pending_index = None;
         }
         let Some(raft) = &cx.raft else { return false };
-        let index = raft.applicable();
+        let index = raft.applicable_index();
         let has_backlog = index > cx.applied;
         if has_backlog {
             self.pending_index.get_or_insert(PendingIndex { index, applicable_since: cx.now });
@@ -337,7 +337,7 @@ impl Part for Executor {
     /// Rejects the queries on frozen copies, and queues the read-only calls in progress again, to be abandoned.
     fn handle_halt(&mut self, cx: &mut Context) {
         if let Some((TaskKind::ReadOnly(queued_calls), _)) = self.end(cx.now) {
-            self.push_back_unanswered(queued_calls.into_iter());
+            self.requeue_unanswered(queued_calls.into_iter());
         }
         for FrozenQuery { id, .. } in core::mem::take(&mut self.frozen_queries).into_values() {
             cx.reject_request(id, Rejection::Halted);

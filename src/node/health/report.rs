@@ -28,7 +28,7 @@ impl Core<'_> {
             unfitness: self.unfitness(),
             priority: self.state.leadership.priority,
             lineage: self.cx.cluster_state.lineage(),
-            database: self.cx.is_on_disk.then_some(self.cx.database.resources.usage),
+            database: self.cx.has_database.then_some(self.cx.database.resources.usage),
             vitals: None,
         }
     }
@@ -96,7 +96,7 @@ impl Core<'_> {
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
     pub(in crate::node) fn owes_answers(&self) -> bool {
-        self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_appended_until(indexes.commit))
+        self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_caller_waiting_up_to(indexes.commit))
     }
 
     pub(in crate::node) fn readiness(&self) -> Result<(), NotReady> {

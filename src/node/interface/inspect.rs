@@ -235,7 +235,7 @@ impl<S> Node<S> {
     }
 
     /// Allows queries to wait for a change, as [`NodeMachine`](crate::node::NodeMachine) does.
-    pub(crate) fn hold_queries(&mut self) {
+    pub(crate) fn allow_waiting_queries(&mut self) {
         self.core.cx.driver.allows_waiting_queries = true;
     }
 

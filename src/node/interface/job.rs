@@ -81,7 +81,7 @@ impl NodeJob {
     ///
     /// The returned input tells the node not to wait for another one.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn open_for_disk(self) -> (JobWork, NodeInput) {
+    pub(crate) fn unpack_for_disk(self) -> (JobWork, NodeInput) {
         (self.work, NodeInput::result(self.receipt, None))
     }
 }

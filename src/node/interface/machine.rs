@@ -161,7 +161,7 @@ impl<S: StateMachine> NodeMachine<S> {
     /// Unless the node is [offloaded](Node::offload), it calls its state machine inside `handle` and `poll`.
     #[must_use]
     pub fn new(mut node: Node<S>) -> NodeMachine<S> {
-        node.hold_queries();
+        node.allow_waiting_queries();
         node.detect_pauses();
         let adapter = DriverAdapter::new(node.core());
         NodeMachine { node, adapter }

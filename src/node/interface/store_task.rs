@@ -134,7 +134,7 @@ impl StoreTask {
     ///
     /// The returned input is the receipt: it tells the node that the task itself will deliver no result.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn open_for_disk(mut self) -> (StoreOperation, NodeInput) {
+    pub(crate) fn unpack_for_disk(mut self) -> (StoreOperation, NodeInput) {
         self.receipt.task_report.is_tidy = Some(true);
         (self.operation, NodeInput::result(self.receipt, None))
     }

@@ -38,7 +38,7 @@ use crate::partition::replicas::exchange::{Addressed, Exchange};
 use crate::partition::replicas::io::{
     Answer, Output as ReplicaOutput, PartitionRequest, PartitionRequestError,
 };
-use crate::partition::replicas::traffic::{Action, Traffic};
+use crate::partition::replicas::message::{Action, ReplicaMessage};
 use crate::raft;
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
@@ -114,7 +114,7 @@ impl ReplicaHost {
     pub(in crate::node) fn has_more_work(&self) -> bool {
         self.replicas
             .as_ref()
-            .is_some_and(|replicas| !self.changed_partitions.is_empty() || replicas.has_touched())
+            .is_some_and(|replicas| !self.changed_partitions.is_empty() || replicas.has_unsettled_work())
     }
 
     /// Takes the changed partitions that are passed on in this turn.
@@ -175,8 +175,8 @@ impl ReplicaHost {
         let mut has_proposed = false;
         while let Some(action) = replicas.poll_action() {
             let output = match action {
-                Action::Send { to, traffic } => {
-                    cx.send_to(to, PeerMessage::Replicas(traffic));
+                Action::Send { to, message } => {
+                    cx.send_to(to, PeerMessage::Replicas(message));
                     continue;
                 }
                 Action::Other(output) => output,
@@ -184,7 +184,7 @@ impl ReplicaHost {
             match output {
                 ReplicaOutput::Change(change) => cx.gate.change_log(change),
                 ReplicaOutput::Send { to, message } => {
-                    cx.send_to(to, PeerMessage::Replicas(Traffic::Replication(message)))
+                    cx.send_to(to, PeerMessage::Replicas(ReplicaMessage::Replication(message)))
                 }
                 ReplicaOutput::Propose(alterations) => {
                     if propose_alterations(cx, controller_host, alterations) {
@@ -217,7 +217,7 @@ impl ReplicaHost {
             return false;
         };
         let deleted_bytes = replicas.take_deleted();
-        cx.applied_bytes = cx.applied_bytes.saturating_add(deleted_bytes);
+        cx.bytes_since_snapshot = cx.bytes_since_snapshot.saturating_add(deleted_bytes);
         *bytes_to_delete = bytes_to_delete.map(|missing_bytes| missing_bytes.saturating_sub(deleted_bytes));
         let has_deleted_enough = *bytes_to_delete == Some(0);
         if has_deleted_enough {

@@ -25,7 +25,7 @@ pub(in crate::node) struct CoreWith<T: ?Sized> {
     /// Why the node has halted, or `None` while it runs.
     pub(in crate::node) halted: Option<Halt>,
     /// Election timeout after the bootstrap, if a test cluster has shortened it. It is no part of a flight recording.
-    pub(in crate::node) first_election: Option<Duration>,
+    pub(in crate::node) first_election_timeout: Option<Duration>,
     /// The state machine, and the code that calls it.
     ///
     /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
@@ -44,7 +44,7 @@ impl Core<'_> {
         // The default size of the ring is not recorded.
         self.cx.virtual_nodes =
             options.virtual_nodes.filter(|count| *count != crate::partition::ring::VIRTUAL_NODES);
-        self.first_election = options.first_election;
+        self.first_election_timeout = options.first_election_timeout;
     }
 
     pub(in crate::node) fn assert_invariants(&self) {
@@ -149,7 +149,7 @@ impl Core<'_> {
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
         let soft_state_before = self.cx.soft_state();
-        let may_lead = !self.cx.lacks_state && !self.state.leadership.defers_campaign(&self.cx);
+        let may_lead = !self.cx.lacks_state && !self.state.leadership.should_defer_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
             raft.advance_clock(now, may_lead);
         }
@@ -177,7 +177,7 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
-        let runs_database_inline = self.cx.is_on_disk && !self.cx.driver.runs_executor;
+        let runs_database_inline = self.cx.has_database && !self.cx.driver.runs_executor;
         if runs_database_inline && self.halted.is_none() {
             let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
             self.halt(Halt::DatabaseFailed { reason });

@@ -18,7 +18,7 @@ use crate::node::{CallId, Life, Notice, Reply, SnapshotMessage};
 use crate::partition::controller::{DiskQuery, DiskReport, Heartbeat};
 use crate::partition::metadata::Alteration;
 use crate::partition::replica::io::Batch;
-use crate::partition::replicas::traffic::Traffic;
+use crate::partition::replicas::message::ReplicaMessage;
 use crate::raft::Position;
 use crate::{formation, raft};
 
@@ -85,7 +85,7 @@ pub(crate) enum PeerMessage {
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
     /// A message between the replicas of partitions.
-    Replicas(Traffic),
+    Replicas(ReplicaMessage),
     Repair(RepairMessage),
     Introduction(Introduction),
     /// Tells the leader that the sender's state machine lags behind the commit index.

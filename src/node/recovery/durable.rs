@@ -144,7 +144,8 @@ impl Durable {
     /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
     #[must_use]
     pub fn refers_to_database(&self) -> bool {
-        let state = self.snapshot.as_ref().and_then(|snapshot| ClusterState::state_in(&snapshot.state).ok());
+        let state =
+            self.snapshot.as_ref().and_then(|snapshot| ClusterState::machine_state_in(&snapshot.state).ok());
         state.is_some_and(crate::application::kv::refers_to_database)
     }
 

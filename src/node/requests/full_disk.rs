@@ -28,7 +28,7 @@ pub(in crate::node) fn rejects_growth(cx: &Context, snapshots: &Snapshots) -> bo
 
 /// Returns whether the database of this leader is full, or the voters with free space are no quorum.
 pub(in crate::node) fn databases_reject_growth(cx: &Context) -> bool {
-    if !cx.is_on_disk {
+    if !cx.has_database {
         return false;
     }
     let Some(membership) = cx.membership() else { return false };

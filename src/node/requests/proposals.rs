@@ -69,7 +69,7 @@ impl Proposals {
     }
 
     /// Returns whether a caller waits for an entry up to this index.
-    pub(in crate::node) fn has_appended_until(&self, index: LogIndex) -> bool {
+    pub(in crate::node) fn has_caller_waiting_up_to(&self, index: LogIndex) -> bool {
         self.appended.first_key_value().is_some_and(|(first_index, _)| *first_index <= index)
     }
 
@@ -272,7 +272,7 @@ impl Part for Proposals {
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         let last_appended = self.appended.last_key_value();
-        if last_appended.is_some_and(|(_, appended)| cx.transfer_term == Some(appended.term)) {
+        if last_appended.is_some_and(|(_, appended)| cx.leadership_transfer_term == Some(appended.term)) {
             self.successor_deadline.get_or_insert(cx.now + cx.election_timeout() * SUCCESSOR_WAIT_FACTOR);
         } else {
             self.abandon_uncertain(cx);

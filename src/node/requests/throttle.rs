@@ -156,7 +156,7 @@ impl Throttle {
 fn majority_keeps_up(cx: &Context) -> bool {
     let Some(membership) = cx.membership() else { return true };
     // Without a database, only a voter that has reported it can be behind.
-    if !cx.is_on_disk && cx.reports.next_throttling_expiry().is_none() {
+    if !cx.has_database && cx.reports.next_throttling_expiry().is_none() {
         return true;
     }
     let voters = membership.voters();

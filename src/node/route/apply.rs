@@ -40,7 +40,7 @@ impl Core<'_> {
         let applied_before = self.cx.applied;
         let mut entries = entries.into_iter();
         for entry in entries.by_ref() {
-            self.cx.applied_bytes += to_u64(entry.length());
+            self.cx.bytes_since_snapshot += to_u64(entry.length());
             let outcome = self.apply_entry(&entry);
             if self.halted.is_some() {
                 return;
@@ -82,7 +82,7 @@ impl Core<'_> {
         let mut control_entry = None;
         let mut failure = None;
         // The cluster state calls back for each call that the entry causes, and takes the answer of the state machine.
-        let outcome = self.cx.cluster_state.apply_by(position, payload, |context, call| {
+        let outcome = self.cx.cluster_state.apply_with_callback(position, payload, |context, call| {
             if let Call::Control(control) = call {
                 control_entry = Some(control.clone());
             }

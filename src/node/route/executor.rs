@@ -114,7 +114,7 @@ impl Core<'_> {
     ///
     /// Only a database limits this number. Further calls stay queued instead of being rejected.
     fn read_only_call_capacity(&self) -> usize {
-        if !self.cx.is_on_disk {
+        if !self.cx.has_database {
             usize::MAX
         } else if self.state.state_transfer.is_current(&self.cx) {
             self.state.executor.frozen_query_capacity()
@@ -218,7 +218,7 @@ impl Core<'_> {
                 for QueuedCall { id, call, .. } in calls.by_ref().take(completed_count) {
                     self.answer_read_only_call(id, call);
                 }
-                self.state.executor.push_back_unanswered(calls);
+                self.state.executor.requeue_unanswered(calls);
             }
             TaskKind::HashState => self.hash_state_at_mark(),
             TaskKind::Audit => {

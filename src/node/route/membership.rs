@@ -92,7 +92,7 @@ impl Core<'_> {
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("the log of a new cluster is consistent");
         let raft = self.cx.raft.as_mut().expect("Raft has just started");
-        if let Some(delay) = self.first_election {
+        if let Some(delay) = self.first_election_timeout {
             raft.campaign_after(delay);
         }
         raft.campaign_if_alone();
@@ -126,7 +126,7 @@ impl Core<'_> {
             JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
             JoinStep::List(member_record) => append_member_record(cx, from, member_record),
             // The leader suspends a damaged member only after a challenge has proved that the announcement is not a delayed duplicate.
-            JoinStep::Suspend if state.join.has_proved(from, answered_challenge) => {
+            JoinStep::Suspend if state.join.has_answered_challenge(from, answered_challenge) => {
                 suspend(cx, from, member_record.address)
             }
             JoinStep::Suspend => return state.join.challenge(cx, from, token),

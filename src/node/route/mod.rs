@@ -34,7 +34,7 @@ use crate::base::primitives::to_u64;
 use crate::node::protocol::message::{PeerMessage, RepairMessage};
 use crate::node::protocol::request::Submitted;
 use crate::partition::replicas::Marks;
-use crate::partition::replicas::traffic::Traffic;
+use crate::partition::replicas::message::ReplicaMessage;
 use crate::raft::{self, Refusal, Role};
 use crate::{formation, swim};
 
@@ -305,7 +305,7 @@ impl Core<'_> {
             // A node of another cluster may have the same ID. That must not block the messages of this member.
             Source::Own if cx.is_member(from) => false,
             Source::Own | Source::Foreign | Source::Unknown => {
-                state.other_clusters.screen_for_other_cluster(cx, from, &message)
+                state.other_clusters.must_drop_as_other_cluster(cx, from, &message)
             }
         };
         if is_refused {
@@ -320,7 +320,8 @@ impl Core<'_> {
             }
             return;
         }
-        let may_run_other_state_machine = state.binary_versions.screen_for_other_machine(cx, from, &message);
+        let may_run_other_state_machine =
+            state.binary_versions.must_drop_as_other_machine(cx, from, &message);
         if may_run_other_state_machine {
             return;
         }
@@ -353,7 +354,7 @@ impl Core<'_> {
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
                 cx.stats.stalled += 1
             }
-            PeerMessage::Replicas(traffic) => self.handle_replica_traffic(from, traffic),
+            PeerMessage::Replicas(message) => self.route_replica_message(from, message),
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address } => {
                 state.diagnosis.on_gossip_invitation(cx, from, address);
@@ -417,9 +418,9 @@ impl Core<'_> {
         state.join.handle_notice(cx, from, notice);
     }
 
-    fn handle_replica_traffic(&mut self, from: NodeId, traffic: Traffic) {
+    fn route_replica_message(&mut self, from: NodeId, message: ReplicaMessage) {
         if let Some(replicas) = &mut self.state.replica_host.replicas {
-            replicas.handle_traffic(self.cx.now, from, traffic);
+            replicas.handle_replica_message(self.cx.now, from, message);
         }
     }
 
@@ -510,7 +511,7 @@ impl Core<'_> {
         let bytes = to_u64(marks.bytes());
         replicas.written(marks);
         if bytes > 0 {
-            self.cx.applied_bytes = self.cx.applied_bytes.saturating_add(bytes);
+            self.cx.bytes_since_snapshot = self.cx.bytes_since_snapshot.saturating_add(bytes);
             self.consider_snapshot();
         }
     }

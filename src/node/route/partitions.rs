@@ -41,7 +41,7 @@ impl Core<'_> {
         let space = if let UpkeepResult::Measured(space) = result { Some(space) } else { None };
         let log_bytes_max = state.space.handle_result(space);
         if let Some(replicas) = &mut state.replica_host.replicas {
-            replicas.limit_total(log_bytes_max);
+            replicas.limit_written_total(log_bytes_max);
         }
         if let Some(shortage) = space.and_then(|space| space.shortage) {
             state.replica_host.handle_full(shortage.missing_bytes);

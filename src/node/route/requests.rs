@@ -233,7 +233,7 @@ impl Core<'_> {
         if !self.state.proposals.fairness.admit(self.cx.now, free_slots, proposal) {
             return Err(Rejection::Busy);
         }
-        if proposal.command().is_some() && !self.state.binary_versions.knows_version(&self.cx) {
+        if proposal.command().is_some() && !self.state.binary_versions.may_append_commands(&self.cx) {
             return Err(Rejection::Busy);
         }
         if has_command(proposal) && !self.state.proposals.throttle.has_capacity() {

@@ -123,7 +123,7 @@ impl Core<'_> {
         match self.state.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => {
                 let active_members = self.state.member_tracker.active_members(&self.cx);
-                let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
+                let follower_progress = self.cx.raft.iter().flat_map(raft::Raft::next_indexes);
                 let mut next_indexes: SortedMap<_, _> =
                     follower_progress.filter(|(node, _)| active_members.contains(node)).collect();
                 // The log must also keep the entries after each snapshot that is being sent. Raft does not track joining nodes.
@@ -218,7 +218,7 @@ impl Core<'_> {
 
     /// Returns whether the log has this entry, committed and durable.
     fn has_durable_entry(&self, position: Position) -> bool {
-        self.cx.raft.as_ref().is_some_and(|raft| raft.applicable() >= position.index)
+        self.cx.raft.as_ref().is_some_and(|raft| raft.applicable_index() >= position.index)
     }
 
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
@@ -309,7 +309,7 @@ impl Core<'_> {
             self.state.snapshots.first_state = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
             return self.cx.formation.handle(self.cx.now, formation::Input::TakenIn);
         }
-        self.cx.applied_bytes = 0;
+        self.cx.bytes_since_snapshot = 0;
         send_transfer_done(&mut self.cx, from, term, &snapshot);
         self.cx.handle_raft(raft::Input::Install { from, term, snapshot });
         self.state.reads.serve(&mut self.cx);

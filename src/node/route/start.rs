@@ -41,9 +41,9 @@ pub(in crate::node) fn build_parts(
         state.binary_versions.hash_initial_state(state_machine)?;
     }
     let mut cx = Context::start(config, seed, boot, formation, now);
-    cx.is_on_disk = database.is_some();
+    cx.has_database = database.is_some();
     cx.jobs.database = database;
-    cx.applied_bytes = durable.logs.room().awaiting_snapshot;
+    cx.bytes_since_snapshot = durable.logs.room().awaiting_snapshot;
     Ok((cx, state))
 }
 

@@ -65,7 +65,7 @@ impl Core<'_> {
         }
         if cx.applied < index {
             // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet.
-            return state.state_transfer.commit_copy(cx, index);
+            return state.state_transfer.commit_up_to_copy(cx, index);
         }
         let is_snapshot_recent_enough =
             cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= index);

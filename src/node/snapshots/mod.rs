@@ -281,7 +281,7 @@ impl Snapshots {
         let staggered =
             |limit| if is_first_snapshot { staggered_first_limit(limit, cx.config.id) } else { limit };
         let is_log_long = entries_since_snapshot >= staggered(limits.snapshot_entries).max(1)
-            || cx.applied_bytes >= staggered(log_bytes_max);
+            || cx.bytes_since_snapshot >= staggered(log_bytes_max);
         let is_due = is_log_long || self.is_wanted;
         let is_below_index_when_full = self.is_store_full && applied_index < self.last_index_when_full;
         let must_wait = is_below_index_when_full || self.retry_at.is_some_and(|retry_at| cx.now < retry_at);
@@ -295,7 +295,7 @@ impl Snapshots {
         let at = raft.applied_position();
         let membership = raft.membership().clone();
         cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, frozen_copy));
-        cx.applied_bytes = 0;
+        cx.bytes_since_snapshot = 0;
         self.is_wanted = false;
         self.request_job(cx, SnapshotTask::Building(at, membership));
     }
@@ -319,7 +319,7 @@ impl Snapshots {
     pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
             // The next round of maintenance reports the error of a database.
-            if !cx.is_on_disk {
+            if !cx.has_database {
                 let reason = cx.jobs.failure();
                 self.record_unreadable(cx, snapshot.at.index, reason);
             }

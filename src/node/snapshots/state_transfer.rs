@@ -153,7 +153,7 @@ impl StateTransfer {
 
     fn next_round_due_at(&self, cx: &Context) -> Option<Instant> {
         let due_at = if cx.database.needs_round() { cx.now } else { self.next_round_at };
-        (cx.is_on_disk && cx.raft.is_some() && self.running_round.is_none()).then_some(due_at)
+        (cx.has_database && cx.raft.is_some() && self.running_round.is_none()).then_some(due_at)
     }
 
     /// Returns the next round, and counts it as running.
@@ -342,7 +342,7 @@ impl StateTransfer {
     }
 
     /// Commits up to the index of a follower's copy, if this leader is stalled and its own database has reached that index.
-    pub(in crate::node) fn commit_copy(&self, cx: &mut Context, index: LogIndex) {
+    pub(in crate::node) fn commit_up_to_copy(&self, cx: &mut Context, index: LogIndex) {
         let is_in_database = !cx.lacks_state && index <= self.database_index;
         if is_in_database
             && is_leader_stalled(cx)
@@ -424,7 +424,7 @@ impl Part for StateTransfer {
 
     /// Distrusts the database until a new round has checked it. The check of a running round is for the previous snapshot.
     fn handle_restored(&mut self, cx: &mut Context) {
-        if cx.is_on_disk {
+        if cx.has_database {
             cx.lacks_state = true;
             if let Some(kind) = &mut self.running_round {
                 *kind = RoundKind::Maintain;
@@ -454,7 +454,7 @@ mod tests {
             let later = node.core.cx.now + node.core.cx.election_timeout() * timeouts;
             node.core.cx.now = later;
             let transfer = StateTransfer { database_index: head, ..StateTransfer::default() };
-            transfer.commit_copy(&mut node.core.cx, at.index);
+            transfer.commit_up_to_copy(&mut node.core.cx, at.index);
             assert_eq!(node.indexes().unwrap().commit, commit);
         }
     }

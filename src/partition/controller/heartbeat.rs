@@ -31,7 +31,7 @@ pub struct NodeObservation {
 
 /// How fast a node would serve as a leader.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Speed {
+pub(crate) struct FitnessReport {
     /// Time that a request would take.
     pub(crate) delay: Duration,
     /// If the node is unfit, the delay below which another one should take over.

@@ -4,7 +4,7 @@
 //! leader it rejects or delays all records. So another replica takes over, if one is in sync, fit and much faster.
 
 use super::watch::Watch;
-use super::{Controller, LeaderRebalance, Speed};
+use super::{Controller, FitnessReport, LeaderRebalance};
 use crate::base::backoff::Backoff;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::knobs::Knob;
@@ -22,7 +22,7 @@ const FAILBACK_FACTOR_MAX: u32 = 64;
 
 impl Controller {
     /// Records what the nodes report about their fitness to lead.
-    pub(crate) fn set_speeds(&mut self, now: Instant, fitness_of: &dyn Fn(NodeId) -> Speed) {
+    pub(crate) fn record_fitness(&mut self, now: Instant, fitness_of: &dyn Fn(NodeId) -> FitnessReport) {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
         for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
@@ -56,8 +56,10 @@ impl Controller {
     #[doc(hidden)]
     pub fn set_unfit(&mut self, now: Instant, unfit_node: NodeId) {
         let delay = self.settings.silence_max;
-        let unfit_report = Speed { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
-        self.set_speeds(now, &|node| if node == unfit_node { unfit_report } else { Speed::default() });
+        let unfit_report = FitnessReport { delay, takeover_delay_max: Some(delay / 2), lacks_state: false };
+        self.record_fitness(now, &|node| {
+            if node == unfit_node { unfit_report } else { FitnessReport::default() }
+        });
     }
 
     /// Handles a change of a partition, which may have taken the leadership from its preferred leader.

@@ -99,7 +99,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::disks::{DiskQuery, DiskReport, LogReport, QUERIED_MAX};
 pub use self::explanation::Explanation;
-pub(crate) use self::heartbeat::Speed;
+pub(crate) use self::heartbeat::FitnessReport;
 pub use self::heartbeat::{Heartbeat, Hint, Life, NodeObservation};
 pub use self::moves::{Move, MoveList, MoveObstacle, MoveProgress, MoveReason};
 pub(crate) use self::search::{Repairs, Search};

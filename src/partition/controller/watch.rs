@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Heartbeat, Speed};
+use super::{FitnessReport, Heartbeat};
 use crate::base::id::{BootId, Token};
 use crate::base::primitives::saturating_u32;
 use crate::base::time::Instant;
@@ -78,7 +78,7 @@ pub(super) struct Watch {
     /// Whether the node leads all partitions that it is preferred for.
     pub leads_all_preferred: bool,
     /// The node's last report on how well it would serve as a partition leader.
-    pub fitness: Speed,
+    pub fitness: FitnessReport,
     pub unfit_periods: UnfitPeriods,
     /// Time at which this controller first saw the node fenced, or `None` unless it is fenced.
     fenced_since: Option<Instant>,

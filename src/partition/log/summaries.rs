@@ -25,7 +25,7 @@ impl Summaries {
 
     /// Returns whether the sizes of all runs add up.
     #[cfg(feature = "storage")]
-    pub(crate) fn add_up(&self) -> bool {
+    pub(crate) fn has_consistent_sizes(&self) -> bool {
         self.0.values().flatten().all(|run| run.chunks.adds_up())
     }
 

@@ -157,7 +157,7 @@ pub(crate) struct Shared(State);
 
 impl Shared {
     /// Returns a value that serializes as the [`Metadata`] would.
-    pub(crate) fn into_writable(mut self) -> impl Serialize {
+    pub(crate) fn into_serializable(mut self) -> impl Serialize {
         let names = self.0.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id));
         self.0.names = names.collect();
         self.0

@@ -181,7 +181,7 @@ impl Partition {
 
     /// Returns the replicas that the partition had before its reassignment, or else its replicas.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn settled(&self) -> &[NodeId] {
+    pub(crate) fn original_replicas(&self) -> &[NodeId] {
         self.reassignment.as_ref().map_or(&self.replicas, |reassignment| &reassignment.original)
     }
 

@@ -3,7 +3,7 @@
 use super::Replicas;
 use super::hosted::{Hosted, SentFetch};
 use super::io::Delivery;
-use super::traffic::Restart;
+use super::message::OutOfRangeResponse;
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -70,7 +70,7 @@ impl Replicas {
     }
 
     /// Handles a response that makes this follower begin at the start of the leader's log.
-    pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: Restart) {
+    pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: OutOfRangeResponse) {
         if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
             self.handle_delivery(leader, response.delivery());
             self.adopt_tombstones(response.partition, response.start, response.deleted);

@@ -81,20 +81,20 @@ pub struct Consume {
 }
 
 impl Consume {
-    /// A read whose answer shows the [start](start_in) of the log, even if the leader does not know the high watermark yet.
-    pub(crate) const FINDS_START: Consume =
+    /// A read whose answer shows the [start](log_start_in) of the log, even if the leader does not know the high watermark yet.
+    pub(crate) const LOG_START_PROBE: Consume =
         Consume { from: Offset::new(0), bytes: 1, wait: Duration::ZERO, from_anybody: false };
 }
 
-/// Returns the start of the log, according to the answer to [`Consume::FINDS_START`] or to [`PartitionRequest::Offsets`].
-pub(crate) fn start_in(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
+/// Returns the start of the log, according to the answer to [`Consume::LOG_START_PROBE`] or to [`PartitionRequest::Offsets`].
+pub(crate) fn log_start_in(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
     match answer {
         Ok(Answer::Offsets { start, .. }) | Err(PartitionRequestError::OutOfRange { start, .. }) => {
             Some(*start)
         }
         // The offset of the read is in range, even if its record is damaged.
         Ok(Answer::Consumed { .. }) | Err(PartitionRequestError::Malformed(_)) => {
-            Some(Consume::FINDS_START.from)
+            Some(Consume::LOG_START_PROBE.from)
         }
         Ok(Answer::Produced { .. }) | Err(_) => None,
     }

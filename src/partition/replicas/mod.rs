@@ -48,7 +48,7 @@
 //! | File | Contents |
 //! |---|---|
 //! | [`io`] | messages between nodes, requests of producers and consumers, and outputs |
-//! | `traffic` | the same messages and outputs inside the crate, with probes |
+//! | `message` | the same messages and outputs inside the crate, with probes |
 //! | `hosted` | one replica, with the followers and consumers that wait for it |
 //! | `following`, `upstreams` | sending and retrying fetches |
 //! | `serving` | responses to followers |
@@ -74,13 +74,13 @@ mod hosted;
 pub mod io;
 mod mailboxes;
 mod marks;
+pub(crate) mod message;
 mod producing;
 mod reading;
 mod serving;
 mod settings;
 mod tail;
 mod tombstones;
-pub(crate) mod traffic;
 mod upstreams;
 mod usage;
 mod wall_clock;
@@ -97,9 +97,9 @@ use self::exchange::Exchanged;
 use self::hosted::{Hosted, PendingRead, Turn};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::{ExchangeReply, Mailboxes, TaggedAnswer};
+use self::message::{Action, Deliveries, ReplicaMessage};
 use self::tail::Tails;
 use self::tombstones::Tombstones;
-use self::traffic::{Action, Deliveries, Traffic};
 use self::upstreams::Upstreams;
 use self::usage::Usage;
 use self::wall_clock::WallClock;
@@ -430,10 +430,10 @@ impl Replicas {
     }
 
     /// Handles a message from another node.
-    pub(crate) fn handle_traffic(&mut self, now: Instant, from: NodeId, traffic: Traffic) {
-        match traffic {
-            Traffic::Replication(Message::Fetch(fetches)) => self.handle_fetches(now, from, fetches),
-            Traffic::Replication(Message::Fetched(deliveries)) => {
+    pub(crate) fn handle_replica_message(&mut self, now: Instant, from: NodeId, message: ReplicaMessage) {
+        match message {
+            ReplicaMessage::Replication(Message::Fetch(fetches)) => self.handle_fetches(now, from, fetches),
+            ReplicaMessage::Replication(Message::Fetched(deliveries)) => {
                 if deliveries.iter().any(|delivery| !delivery.records.is_empty()) {
                     self.upstreams.postpone(now, from, &self.settings);
                 }
@@ -441,14 +441,14 @@ impl Replicas {
                     self.handle_delivery(from, delivery);
                 }
             }
-            Traffic::Probe(probe) => self.send(from, Traffic::Echo(probe)),
-            Traffic::Echo(probe) => self.handle_echo(from, probe),
-            Traffic::Restart(restart) => self.handle_out_of_range(from, restart),
+            ReplicaMessage::Probe(probe) => self.send(from, ReplicaMessage::Echo(probe)),
+            ReplicaMessage::Echo(probe) => self.handle_echo(from, probe),
+            ReplicaMessage::OutOfRangeResponse(response) => self.handle_out_of_range(from, response),
         }
     }
 
-    fn send(&mut self, to: NodeId, traffic: Traffic) {
-        self.outputs.push_back(Action::Send { to, traffic });
+    fn send(&mut self, to: NodeId, message: ReplicaMessage) {
+        self.outputs.push_back(Action::Send { to, message });
     }
 
     /// Handles the rejection of an ISR change that a replica proposed.
@@ -493,7 +493,7 @@ impl Replicas {
     ///
     /// Serving one replica, follower or consumer takes one unit, plus one per [`BYTES_PER_WORK_UNIT`] of records sent.
     pub(crate) fn settle_some(&mut self, now: Instant, work_max: usize) -> usize {
-        if !self.has_touched() && self.proposals.is_empty() {
+        if !self.has_unsettled_work() && self.proposals.is_empty() {
             return 0;
         }
         let mut deliveries = SortedMap::new();
@@ -521,7 +521,7 @@ impl Replicas {
             }
         }
         for (to, fetches) in fetches {
-            self.send(to, Traffic::Replication(Message::Fetch(fetches)));
+            self.send(to, ReplicaMessage::Replication(Message::Fetch(fetches)));
         }
         for (to, follower_deliveries) in deliveries {
             self.send_deliveries(to, follower_deliveries);
@@ -565,7 +565,7 @@ impl Replicas {
     }
 
     /// Returns whether [`settle`](Replicas::settle) has work.
-    pub(crate) fn has_touched(&self) -> bool {
+    pub(crate) fn has_unsettled_work(&self) -> bool {
         !self.touched.is_empty()
             || self.windows.has_unblocked_followers()
             || self.mailboxes.has_changed_sessions()
@@ -669,7 +669,7 @@ impl Replicas {
     /// Returns whether nothing is left to process or to output.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        !self.has_touched() && self.proposals.is_empty() && self.outputs.is_empty()
+        !self.has_unsettled_work() && self.proposals.is_empty() && self.outputs.is_empty()
     }
 
     /// Stops all replicas when the node shuts down. Pending produce and consume requests fail.

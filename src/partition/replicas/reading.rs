@@ -5,7 +5,7 @@ use core::ops::Range;
 use super::Replicas;
 use super::hosted::{Hosted, PendingRead, Reader};
 use super::io::Output;
-use super::traffic::Action;
+use super::message::Action;
 use crate::base::id::{Offset, PartitionId, ReadId};
 use crate::base::knobs::Knob;
 use crate::partition::log::Read;

@@ -8,9 +8,9 @@
 use super::Replicas;
 use super::hosted::{Hosted, Parked, Reader, Turn};
 use super::io::{Delivery, Message};
+use super::message::{Deliveries, OutOfRangeResponse, ReplicaMessage, WindowProbe};
 use super::reading::RecordSource;
 use super::tail::charged_bytes;
-use super::traffic::{Deliveries, Restart, Traffic, WindowProbe};
 use super::window::WindowProgress;
 use crate::base::effort;
 use crate::base::features::{PIPELINED_FETCHES, TOMBSTONES};
@@ -49,7 +49,7 @@ impl Replicas {
         if needs_probe {
             let session = self.session.expect("only a registered process has replicas");
             let probe = self.windows.next_probe(session);
-            self.send(follower, Traffic::Probe(probe));
+            self.send(follower, ReplicaMessage::Probe(probe));
         }
     }
 
@@ -124,7 +124,7 @@ impl Replicas {
                     hosted.parked.insert(follower, Parked::new(fetch_after_restart));
                 }
                 match self.out_of_range_response(id, &fetched) {
-                    Some(response) => self.send(follower, Traffic::Restart(response)),
+                    Some(response) => self.send(follower, ReplicaMessage::OutOfRangeResponse(response)),
                     None => self.send_deliveries(follower, vec![without_records(id, fetched)]),
                 }
             }
@@ -135,7 +135,7 @@ impl Replicas {
 
     /// Adds this log's tombstones to an `OutOfRange` response. Returns `None` for other responses, and if the follower needs
     /// no tombstones.
-    fn out_of_range_response(&self, partition: PartitionId, fetched: &Fetched) -> Option<Restart> {
+    fn out_of_range_response(&self, partition: PartitionId, fetched: &Fetched) -> Option<OutOfRangeResponse> {
         let Answer::OutOfRange { start } = fetched.answer else { return None };
         // A follower that only asks for the start keeps its own tombstones if that has not changed.
         let keeps_own_tombstones =
@@ -145,7 +145,7 @@ impl Replicas {
         }
         let deleted = self.hosted.get(&partition)?.producers.within(Offset::default()..start);
         effort::spend(to_u64(deleted.len()));
-        Some(Restart { partition, fetch: fetched.fetch, start, deleted })
+        Some(OutOfRangeResponse { partition, fetch: fetched.fetch, start, deleted })
     }
 
     /// Sends the available records to waiting followers. Returns the number of bytes of records.
@@ -180,7 +180,7 @@ impl Replicas {
         let Answer::Matches { high_watermark, start } = fetched.answer else {
             hosted.parked.remove(&follower);
             match self.out_of_range_response(id, &fetched) {
-                Some(response) => self.send(follower, Traffic::Restart(response)),
+                Some(response) => self.send(follower, ReplicaMessage::OutOfRangeResponse(response)),
                 None => deliveries.entry(follower).or_default().push(without_records(id, fetched)),
             }
             return 0;
@@ -296,14 +296,14 @@ impl Replicas {
             let delivery_bytes = charged_bytes(&delivery.records);
             if message_bytes + delivery_bytes > bytes_max && !message_deliveries.is_empty() {
                 let message = Message::Fetched(core::mem::take(&mut message_deliveries));
-                self.send(to, Traffic::Replication(message));
+                self.send(to, ReplicaMessage::Replication(message));
                 message_bytes = 0;
             }
             message_bytes += delivery_bytes;
             message_deliveries.push(delivery);
         }
         if !message_deliveries.is_empty() {
-            self.send(to, Traffic::Replication(Message::Fetched(message_deliveries)));
+            self.send(to, ReplicaMessage::Replication(Message::Fetched(message_deliveries)));
         }
     }
 }

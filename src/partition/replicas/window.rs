@@ -33,7 +33,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::traffic::WindowProbe;
+use super::message::WindowProbe;
 use crate::base::fair::FairQueue;
 use crate::base::flow::Window;
 use crate::base::id::{NodeEpoch, NodeId, Offset, PartitionId};

@@ -28,7 +28,7 @@ impl Replicas {
     }
 
     /// Accepts records only until [`written_total`](Replicas::written_total) will reach `limit`.
-    pub(crate) fn limit_total(&mut self, limit: Option<u64>) {
+    pub(crate) fn limit_written_total(&mut self, limit: Option<u64>) {
         self.usage.limit = limit;
         self.touched.append(&mut self.postponed);
     }

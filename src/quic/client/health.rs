@@ -405,7 +405,9 @@ fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
             if rack_layout.is_under_replicated(partition_state, topic.spec.replicas) {
                 under_replicated += 1;
             }
-            if let Some(Crowding { rack, replicas }) = rack_layout.crowding(partition_state.settled()) {
+            if let Some(Crowding { rack, replicas }) =
+                rack_layout.crowding(partition_state.original_replicas())
+            {
                 let topic = topic.spec.name.clone();
                 crowded.push(CrowdedPartition { topic, partition, rack: rack.to_owned(), replicas });
             }

@@ -47,7 +47,7 @@ pub(crate) struct Inspection {
     /// The addresses to which the member has sent the datagram, or why it has not.
     pub(super) probed_addresses: Result<Vec<SocketAddr>, String>,
     /// The member that the node would replace.
-    pub(crate) former: Option<ReplacedMember>,
+    pub(crate) replaced_member: Option<ReplacedMember>,
     /// The voters that the leader has not heard lately.
     pub(crate) silent: Vec<NodeId>,
     /// The member's settings that differ from the defaults, and do not depend on the host.
@@ -93,7 +93,7 @@ pub(super) async fn inspect(
         .map(|member| member.node)
         .collect();
     let probed_addresses = addresses.and_then(|addresses| probe(addresses, &nonce));
-    Ok(Inspection { probed_addresses, former: replaced_member, silent, settings })
+    Ok(Inspection { probed_addresses, replaced_member, silent, settings })
 }
 
 /// Finds the member whose address is the same in another spelling: a name for an IP address, or a name with its domain.
@@ -184,7 +184,7 @@ impl ProbeListener {
         use super::{JoinError, JoinRefusal};
 
         // If the port is in use and the member to be replaced is not silent, that member presumably still runs here.
-        let socket = self.socket.map_err(|error| match &inspection.former {
+        let socket = self.socket.map_err(|error| match &inspection.replaced_member {
             Some(replaced_member)
                 if error.kind() == std::io::ErrorKind::AddrInUse
                     && !inspection.silent.contains(&replaced_member.node) =>

@@ -231,7 +231,7 @@ impl<R: Read> Backup<R> {
         open_log: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
     ) -> Result<Contents, BackupError> {
         check_vacant(folder)?;
-        restart_restore(folder)?;
+        discard_store_for_restore(folder)?;
         let restore = || {
             self.check_database()?;
             let contents = self.restore(&mut open_log(folder.share())?)?;
@@ -255,7 +255,7 @@ pub(crate) fn begin_restore<F: Folder>(folder: &F) -> Result<bool, StorageError>
     if has_node_data(folder)? {
         return Ok(false);
     }
-    restart_restore(folder)?;
+    discard_store_for_restore(folder)?;
     // The directory may be new, and the marker must survive a power loss with it.
     folder.sync_name().map_err(|error| folder_error(folder, &error))?;
     Ok(true)
@@ -288,7 +288,7 @@ pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<bool, StorageErro
 }
 
 /// Marks a directory as incompletely restored, and removes its store.
-pub(crate) fn restart_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
+pub(crate) fn discard_store_for_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
     mark_and_clear(folder).map_err(|error| folder_error(folder, &error))
 }
 

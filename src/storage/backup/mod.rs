@@ -34,7 +34,9 @@ pub use self::files::{
     BackupFile, back_up_to, back_up_with_database, check_restored, check_vacant, write_file,
 };
 #[cfg(feature = "config-base")]
-pub(crate) use self::files::{abandon_restore, begin_restore, has_node_data, lock_output, restart_restore};
+pub(crate) use self::files::{
+    abandon_restore, begin_restore, discard_store_for_restore, has_node_data, lock_output,
+};
 pub use self::format::BACKUP_FORMAT;
 pub use self::online::OnlineBackupError;
 pub use self::online::blocking::back_up_cluster;

@@ -47,7 +47,7 @@ pub(super) fn load(folder: &dyn AnyFolder, owner_hash: u64, segment_numbers: &[u
         return None;
     }
     let mut replay: Replay = codec::decode_state(body).ok()?;
-    if !replay.summaries.add_up() || !replay.index.is_consistent() {
+    if !replay.summaries.has_consistent_sizes() || !replay.index.is_consistent() {
         return None;
     }
     replay.trim_summaries();

@@ -173,7 +173,7 @@ impl Attempts {
     }
 
     /// Records that the client's request has ended with `result`, and checks the end of its lease.
-    pub fn done(
+    pub fn on_request_done(
         &mut self,
         now: Instant,
         result: &Result<Reply, ClientError>,

@@ -45,7 +45,7 @@ pub enum Delivery {
         /// Their offsets.
         offsets: Range<Offset>,
         /// What the member can rely on.
-        how: Processed,
+        guarantee: Processed,
     },
 }
 
@@ -86,7 +86,7 @@ impl Groups {
     /// Checks a report of a member.
     pub fn on_delivery(&mut self, delivery: Delivery, records: &Records) -> Verdict {
         let (partition, offsets, guarantee) = match delivery {
-            Delivery::Processed { partition, offsets, how: guarantee } => (partition, offsets, guarantee),
+            Delivery::Processed { partition, offsets, guarantee } => (partition, offsets, guarantee),
             Delivery::Finished { member, position, at } => {
                 self.finished_positions
                     .entry((member, position.partition().number))
@@ -293,7 +293,9 @@ mod tests {
         let partition = PartitionId { topic: TopicId::new(1), number: 0 };
         let mut passes = |start, end, how| {
             let offsets = Offset::new(start)..Offset::new(end);
-            groups.on_delivery(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()
+            groups
+                .on_delivery(Delivery::Processed { partition, offsets, guarantee: how }, &Records::default())
+                .is_ok()
         };
         assert!(
             passes(0, 5, Processed::CommitUnknown)

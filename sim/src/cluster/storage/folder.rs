@@ -335,13 +335,13 @@ impl SimFolder {
     }
 
     /// Lets the files grow by only `free_space` bytes from now on. `None` lifts the limit. Deleting a file frees space.
-    pub(crate) fn limit(&self, free_space: Option<u64>) {
+    pub(crate) fn limit_free_space(&self, free_space: Option<u64>) {
         let free_space = free_space.and_then(|free_space| usize::try_from(free_space).ok());
         lock(&self.space).capacity =
             free_space.map(|free_space| lock(&self.disk).now().used_bytes() + free_space);
     }
 
-    /// Lifts the [`limit`](Self::limit) for one action.
+    /// Lifts the [`limit_free_space`](Self::limit_free_space) for one action.
     pub(crate) fn without_limit<T>(&self, action: impl FnOnce() -> T) -> T {
         let capacity = lock(&self.space).capacity.take();
         let result = action();

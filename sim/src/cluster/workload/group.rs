@@ -291,7 +291,7 @@ impl Plan {
         actor.report(WorkloadEvent::Delivered(Delivery::Processed {
             partition,
             offsets: first_offset..end_offset,
-            how: processing_outcome,
+            guarantee: processing_outcome,
         }));
         Some(position)
     }

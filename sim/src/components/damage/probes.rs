@@ -62,7 +62,7 @@ fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErro
         for name in layout::file_names(copy, "spare-") {
             layout::remove(copy, &name);
         }
-        copy.limit(Some(0));
+        copy.limit_free_space(Some(0));
     }
     let mut store = resume(copy.attach())?;
     copy.settle();

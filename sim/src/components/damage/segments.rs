@@ -115,7 +115,7 @@ impl Node<'_> {
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
         self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk, "")));
-        self.disk.limit(None);
+        self.disk.limit_free_space(None);
         self.disk.clear_out_of_space();
         let verifies_at_start = !layout::file_names(&self.disk, "verify-").is_empty();
         let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
@@ -184,7 +184,7 @@ impl Node<'_> {
     fn fill_disk(&mut self) {
         self.run.print_event(format_args!("the disk fills up"));
         let free_bytes = *pick(&mut self.run.rng, &[0, 0, 6000]);
-        self.disk.limit(Some(free_bytes));
+        self.disk.limit_free_space(Some(free_bytes));
     }
 
     fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
@@ -293,7 +293,7 @@ impl Node<'_> {
             return Ok(());
         }
         self.run.print_event(format_args!("all damage is repaired"));
-        self.disk.limit(None);
+        self.disk.limit_free_space(None);
         for _ in 0..SCRUB_PASSES {
             self.finish_scrub_pass(store)?;
             // Compact until no work remains.

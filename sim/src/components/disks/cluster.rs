@@ -63,7 +63,7 @@ impl Cluster {
             };
             let capacity_bytes = segment_count * SEGMENT_BYTES;
             let folder = SimFolder::default();
-            folder.limit(Some(capacity_bytes));
+            folder.limit_free_space(Some(capacity_bytes));
             let rack = if rack_count == 0 { None } else { Some(format!("rack{}", number % rack_count)) };
             if verbose {
                 println!("node {number} is in {rack:?}, and has room for {segment_count} segments");

@@ -171,7 +171,7 @@ impl Comparison {
         let later_snapshot = cx.snapshot.as_ref().filter(|snapshot| snapshot.at.index > self.measured_index);
         let last_known_bytes = match later_snapshot {
             Some(_) if reported_size == ReportedSize::Small => return true,
-            Some(snapshot) => ClusterState::state_in(&snapshot.state).map_or(0, <[u8]>::len),
+            Some(snapshot) => ClusterState::machine_state_in(&snapshot.state).map_or(0, <[u8]>::len),
             None => self.measured_bytes,
         };
         let bytes_max = state_bytes_max();

@@ -311,7 +311,7 @@ impl Part for Verdict {
 
     /// A snapshot replaces a state in memory. A database keeps its rows, unless it gets a copy.
     fn handle_restored(&mut self, cx: &mut Context) {
-        if !cx.is_on_disk {
+        if !cx.has_database {
             *self = Verdict { supported_versions: self.supported_versions, ..Verdict::default() };
         }
     }

@@ -192,7 +192,11 @@ impl JoinState {
     }
 
     /// Returns whether an announcement repeats the ID of this node's challenge.
-    pub(in crate::node) fn has_proved(&self, node: NodeId, repeated_challenge: Option<CallId>) -> bool {
+    pub(in crate::node) fn has_answered_challenge(
+        &self,
+        node: NodeId,
+        repeated_challenge: Option<CallId>,
+    ) -> bool {
         repeated_challenge.is_some() && self.challenges.get(&node).copied() == repeated_challenge
     }
 

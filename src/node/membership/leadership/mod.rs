@@ -108,7 +108,7 @@ impl Leadership {
     }
 
     /// Returns whether this node lets its election timeout pass. It then forgets its leader, and campaigns at the next one.
-    pub(in crate::node) fn defers_campaign(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn should_defer_campaign(&self, cx: &Context) -> bool {
         self.should_defer && cx.leader().is_some()
     }
 

@@ -244,7 +244,7 @@ impl OtherClusters {
     }
 
     /// Returns whether a message must be dropped, because it comes from another cluster or may do so.
-    pub(in crate::node) fn screen_for_other_cluster(
+    pub(in crate::node) fn must_drop_as_other_cluster(
         &mut self,
         cx: &mut Context,
         from: NodeId,

@@ -20,7 +20,7 @@ use crate::node::protocol::job::JobId;
 use crate::node::protocol::request::NodeReply;
 use crate::node::{Event, Rejection, Reply};
 use crate::partition::controller::{
-    Controller, DiskQuery, DiskReport, Heartbeat, Hint, Life, NodeObservation, Repairs, Speed,
+    Controller, DiskQuery, DiskReport, FitnessReport, Heartbeat, Hint, Life, NodeObservation, Repairs,
 };
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Alteration, Command};
@@ -152,7 +152,7 @@ impl Part for ControllerHost {
         let commit_index = cx.indexes().map_or(cx.applied, |indexes| indexes.commit);
         controller.record_indexes(cx.now, cx.applied, commit_index);
         controller.set_superseded(superseded_learners(cx));
-        controller.set_speeds(cx.now, &|node| speed(cx, node));
+        controller.record_fitness(cx.now, &|node| speed(cx, node));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.next_review_at = Some(cx.now.next_period(controller.interval()));
@@ -207,10 +207,10 @@ fn rejection_without_controller(cx: &Context) -> Rejection {
 }
 
 /// Returns how fast a node is according to its fitness report, for the choice of partition leaders.
-fn speed(cx: &Context, node: NodeId) -> Speed {
+fn speed(cx: &Context, node: NodeId) -> FitnessReport {
     let fitness = cx.fitness_of(node);
     let queued_commands = 0;
-    Speed {
+    FitnessReport {
         lacks_state: cx.is_fetching(node),
         delay: fitness.delay(queued_commands),
         takeover_delay_max: fitness.takeover_delay_max(&cx.config.timing, queued_commands),

@@ -13,7 +13,7 @@ use crate::node::protocol::request::{AccessQuery, NodeRequest, RemoteRequest};
 use crate::node::{Caller, Rejection, SnapshotMessage};
 use crate::partition::metadata::{Command, FenceReason};
 use crate::partition::replicas::io;
-use crate::partition::replicas::traffic::Traffic;
+use crate::partition::replicas::message::ReplicaMessage;
 
 /// How far a caller is trusted. Each rank may do all that a lower one may.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -164,7 +164,9 @@ impl Rank {
             | PeerMessage::Snapshot(SnapshotMessage::Part { .. })
             | PeerMessage::StateTransfer(StateMessage::Chunk(..))
             | PeerMessage::Replicas(
-                Traffic::Replication(io::Message::Fetched(_)) | Traffic::Echo(_) | Traffic::Restart(_),
+                ReplicaMessage::Replication(io::Message::Fetched(_))
+                | ReplicaMessage::Echo(_)
+                | ReplicaMessage::OutOfRangeResponse(_),
             )
             | PeerMessage::Repair(RepairMessage::Answer(..))
             | PeerMessage::Introduction(_)
@@ -187,7 +189,9 @@ impl Rank {
             | PeerMessage::HashPoll(_)
             | PeerMessage::Snapshot(SnapshotMessage::Received { .. })
             | PeerMessage::StateTransfer(StateMessage::Request(..) | StateMessage::WantsSnapshot(_))
-            | PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_)) | Traffic::Probe(_))
+            | PeerMessage::Replicas(
+                ReplicaMessage::Replication(io::Message::Fetch(_)) | ReplicaMessage::Probe(_),
+            )
             | PeerMessage::Repair(RepairMessage::Request(_)) => Rank::Member,
         }
     }

@@ -33,7 +33,7 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::{Acks, Fetch, Stamp};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
-use crate::partition::replicas::traffic::{Restart, WindowProbe};
+use crate::partition::replicas::message::{OutOfRangeResponse, WindowProbe};
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{self, Step};
 
@@ -349,7 +349,7 @@ fn every_message_against_every_node() {
     let window_probe = WindowProbe { session: NodeEpoch::default(), number: 1 };
     let repair = RepairRequest { session: NodeEpoch::default(), partition, offsets: Offset::new(0)..Offset::new(1) };
     let fetch = Fetch { session: NodeEpoch::default(), leader_epoch: Default::default(), at: Offset::new(0), last_epoch: None, knows: Default::default() };
-    let restart = Restart { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
+    let restart = OutOfRangeResponse { partition, fetch, start: Offset::new(1), deleted: Vec::new() };
     let introduction = Introduction { boot: call.boot, rules: KeyValue::default().rules(), initial_state: None, wants_reply: false };
     let lineage = "1.0.0".parse().unwrap();
     let address = name(77);
@@ -366,9 +366,9 @@ fn every_message_against_every_node() {
         PeerMessage::Meet { .. } => PeerMessage::Meet { address: ([10, 0, 0, 1], 1).into() }, UNLESS_REMOVED;
         PeerMessage::ReadIndexAt { .. } => PeerMessage::ReadIndexAt { call, index: None }, UNLESS_REMOVED;
         PeerMessage::Snapshot(SnapshotMessage::Part { .. }) => PeerMessage::Snapshot(SnapshotMessage::Part { parcel, offset: 5, bytes: "".into() }), UNLESS_REMOVED;
-        PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetched(Vec::new()))), UNLESS_REMOVED;
+        PeerMessage::Replicas(ReplicaMessage::Replication(io::Message::Fetched(_))) => PeerMessage::Replicas(ReplicaMessage::Replication(io::Message::Fetched(Vec::new()))), UNLESS_REMOVED;
         PeerMessage::Snapshot(SnapshotMessage::Received { .. }) => PeerMessage::Snapshot(SnapshotMessage::Received { term, at, until: 0, is_done: false }), OF_MEMBERS;
-        PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(_))) => PeerMessage::Replicas(Traffic::Replication(io::Message::Fetch(Vec::new()))), OF_MEMBERS;
+        PeerMessage::Replicas(ReplicaMessage::Replication(io::Message::Fetch(_))) => PeerMessage::Replicas(ReplicaMessage::Replication(io::Message::Fetch(Vec::new()))), OF_MEMBERS;
         PeerMessage::ReadIndex(_) => PeerMessage::ReadIndex(call), OF_MEMBERS;
         PeerMessage::Beat(_) => PeerMessage::Beat(Box::new(beat)), OF_MEMBERS;
         PeerMessage::DiskQuery(_) => PeerMessage::DiskQuery(Default::default()), OF_MEMBERS;
@@ -379,9 +379,9 @@ fn every_message_against_every_node() {
         PeerMessage::StateTransfer(StateMessage::WantsSnapshot(_)) => PeerMessage::StateTransfer(StateMessage::WantsSnapshot(at.index)), OF_MEMBERS;
         PeerMessage::Probe(_) => PeerMessage::Probe(probe), OF_MEMBERS;
         PeerMessage::ProbeResponse { .. } => PeerMessage::ProbeResponse { probe, commit: None }, UNLESS_REMOVED;
-        PeerMessage::Replicas(Traffic::Probe(_)) => PeerMessage::Replicas(Traffic::Probe(window_probe)), OF_MEMBERS;
-        PeerMessage::Replicas(Traffic::Echo(_)) => PeerMessage::Replicas(Traffic::Echo(window_probe)), UNLESS_REMOVED;
-        PeerMessage::Replicas(Traffic::Restart(_)) => PeerMessage::Replicas(Traffic::Restart(restart.clone())), UNLESS_REMOVED;
+        PeerMessage::Replicas(ReplicaMessage::Probe(_)) => PeerMessage::Replicas(ReplicaMessage::Probe(window_probe)), OF_MEMBERS;
+        PeerMessage::Replicas(ReplicaMessage::Echo(_)) => PeerMessage::Replicas(ReplicaMessage::Echo(window_probe)), UNLESS_REMOVED;
+        PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(_)) => PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(restart.clone())), UNLESS_REMOVED;
         PeerMessage::Repair(RepairMessage::Request(_)) => PeerMessage::Repair(RepairMessage::Request(repair.clone())), OF_MEMBERS;
         PeerMessage::Repair(RepairMessage::Answer(..)) => PeerMessage::Repair(RepairMessage::Answer(repair, Vec::new())), UNLESS_REMOVED;
         PeerMessage::Introduction(_) => PeerMessage::Introduction(introduction), UNLESS_REMOVED;

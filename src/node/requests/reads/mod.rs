@@ -237,7 +237,7 @@ impl Reads {
         let lease = self.lease?;
         let soft_state = cx.soft_state()?;
         let leads_in_lease_term = soft_state.role == Role::Leader && soft_state.term == lease.term;
-        let has_begun_transfer = cx.transfer_term == Some(lease.term);
+        let has_begun_transfer = cx.leadership_transfer_term == Some(lease.term);
         (leads_in_lease_term && now < lease.expires_at && !has_begun_transfer).then_some(lease)
     }
 }

@@ -59,7 +59,7 @@ impl Watched {
     fn with_limits(is_offloaded: bool, limits: Limits) -> Watched {
         let mut cluster = Cluster::form_with(limits, vec![WithMap::new(Typed::default())]);
         let node = cluster.nodes.get_mut(&1).unwrap();
-        node.hold_queries();
+        node.allow_waiting_queries();
         if is_offloaded {
             node.offload();
         }

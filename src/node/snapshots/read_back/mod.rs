@@ -35,7 +35,7 @@ pub(in crate::node) fn verified_snapshot(
     move || {
         let (state, verifier) = frozen_copy?;
         let snapshot = encode(|| snapshot(state))?;
-        verify(verifier, version, ClusterState::state_in(&snapshot)?)?;
+        verify(verifier, version, ClusterState::machine_state_in(&snapshot)?)?;
         Ok(snapshot)
     }
 }

@@ -61,7 +61,8 @@ fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
 /// Returns the time at which the log is to record the time again, if a deadline is pending.
 fn next_checkpoint(cx: &Context) -> Option<ClusterTime> {
     let cluster_state = &cx.cluster_state;
-    let has_token = || cluster_state.enrollment().expiries(cluster_state.time().elapsed()).next().is_some();
+    let has_token =
+        || cluster_state.enrollment().valid_token_expiries(cluster_state.time().elapsed()).next().is_some();
     let has_deadline = cluster_state.next_expiry().is_some() || timer_deadline(cx).is_some() || has_token();
     has_deadline.then(|| cluster_state.time().after(CHECKPOINT_INTERVAL))
 }
@@ -125,7 +126,7 @@ impl LeaseTimer {
     fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) {
         let previous_last_index = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
-        raft.append_notes(cx.now, entry, to_usize(count));
+        raft.append_internal_entries(cx.now, entry, to_usize(count));
         // Raft drops the entry while too much is uncommitted.
         let is_appended = cx.last_index() > previous_last_index;
         self.awaited_index = cx.last_index();

@@ -117,7 +117,7 @@ impl Registrations {
     /// The time between two requests for missing registrations doubles. So a member of an earlier version, which never
     /// registers, causes few entries in the log.
     pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
-        let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
+        let is_needed = cx.config.limits.lease_reads && !voters_support_leases(cx);
         if !is_needed || cx.now < self.next_raise_for_leases_at {
             return;
         }
@@ -233,7 +233,7 @@ pub(in crate::node) fn supports_batched_forwards(cx: &Context) -> bool {
 }
 
 /// Checks that all voters keep the promises that a leader's lease relies on.
-pub(in crate::node) fn voters_keep_promises(cx: &Context) -> bool {
+pub(in crate::node) fn voters_support_leases(cx: &Context) -> bool {
     cx.metadata().feature_level() >= LEASE_READS
 }
 

@@ -228,7 +228,7 @@ impl BinaryVersions {
 
     /// Returns whether a message must be dropped, because its sender acts as a member but has another state machine or another
     /// initial state, or has not introduced itself yet. A mismatch is reported to the operator.
-    pub(in crate::node) fn screen_for_other_machine(
+    pub(in crate::node) fn must_drop_as_other_machine(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -406,7 +406,7 @@ impl BinaryVersions {
 
     /// Checks that this leader may append commands. In a new cluster, it first activates the latest version that it can. A
     /// binary without version 1 waits for that however long it takes.
-    pub(in crate::node) fn knows_version(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn may_append_commands(&self, cx: &Context) -> bool {
         self.own.versions().contains(&cx.cluster_state.version()) && !self.is_choosing_first_version(cx)
     }
 

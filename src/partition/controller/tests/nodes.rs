@@ -340,10 +340,10 @@ fn node_failure_takes_one_command_regardless_of_replica_count() {
 
 /// Lets some seconds pass in which these nodes report that they are unfit to lead.
 fn pass_with_unfit(world: &mut World, nodes: &[u64], seconds: u32) {
-    let slow = Speed { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: false };
-    let speed_of = |node: NodeId| if nodes.contains(&node.value()) { slow } else { Speed::default() };
+    let slow = FitnessReport { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: false };
+    let speed_of = |node: NodeId| if nodes.contains(&node.value()) { slow } else { FitnessReport::default() };
     for _ in 0..seconds {
-        world.controller.set_speeds(world.now, &speed_of);
+        world.controller.record_fitness(world.now, &speed_of);
         world.pass(SECOND);
     }
 }
@@ -375,11 +375,11 @@ fn no_leadership_moves_while_all_nodes_are_unfit() {
 #[test]
 fn node_is_fenced_for_as_long_as_it_fetches_its_state() {
     let mut world = World::new(4, 12);
-    let fetching = Speed { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: true };
+    let fetching = FitnessReport { delay: SECOND * 4, takeover_delay_max: Some(SECOND), lacks_state: true };
     for _ in 0..60 {
-        world
-            .controller
-            .set_speeds(world.now, &|node| if node == id(4) { fetching } else { Speed::default() });
+        world.controller.record_fitness(world.now, &|node| {
+            if node == id(4) { fetching } else { FitnessReport::default() }
+        });
         world.pass(SECOND);
     }
     assert_eq!((world.fences(4).len(), world.verdict(4)), (1, Verdict::Behind));

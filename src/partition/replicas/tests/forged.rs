@@ -4,7 +4,7 @@ use super::*;
 use crate::partition::replica::io::{Answer as FetchAnswer, Fetched};
 use crate::partition::replica::producers::Written;
 use crate::partition::replicas::io::Delivery;
-use crate::partition::replicas::traffic::Restart;
+use crate::partition::replicas::message::OutOfRangeResponse;
 
 impl World {
     fn follower(&mut self) -> &mut Replicas {
@@ -57,9 +57,10 @@ fn empty_or_overlapping_tombstone_is_ignored() {
             (valid, Written { sequence: 0, first: Offset::new(0), count: 2 }),
             (invalid, Written { sequence: 0, first: Offset::new(first), count }),
         ];
-        world
-            .follower()
-            .handle_out_of_range(leader, Restart { partition, fetch, start: Offset::new(10), deleted });
+        world.follower().handle_out_of_range(
+            leader,
+            OutOfRangeResponse { partition, fetch, start: Offset::new(10), deleted },
+        );
         let is_known = |producer| world.follower().remembers(partition, Stamp { producer, sequence: 0 });
         assert_eq!([valid, invalid].map(is_known), [true, false]);
     }

@@ -52,7 +52,7 @@ struct World {
     topic: TopicId,
     settings: Settings,
     messages: VecDeque<(NodeId, NodeId, Message)>,
-    restarts: Vec<(NodeId, NodeId, Traffic)>,
+    restarts: Vec<(NodeId, NodeId, ReplicaMessage)>,
     proposals: Vec<Vec<Alteration>>,
     replies: SortedMap<RequestId, Result<Answer, PartitionRequestError>>,
     requests: u64,
@@ -221,8 +221,8 @@ impl World {
             self.order(Command::AlterPartitions(alterations));
             is_busy = true;
         }
-        for (from, to, traffic) in core::mem::take(&mut self.restarts) {
-            self.hosts.get_mut(&to).unwrap().replicas.handle_traffic(self.now, from, traffic);
+        for (from, to, message) in core::mem::take(&mut self.restarts) {
+            self.hosts.get_mut(&to).unwrap().replicas.handle_replica_message(self.now, from, message);
             is_busy = true;
         }
         while let Some((from, to, message)) = self.messages.pop_front() {
@@ -253,11 +253,12 @@ impl World {
         host.replicas.settle(self.now);
         loop {
             // The released outputs have no room for tombstones.
-            let has_tombstones =
-                |it: &mut Action| matches!(it, Action::Send { traffic: Traffic::Restart(_), .. });
-            while let Some(Action::Send { to, traffic }) = host.replicas.outputs.pop_front_if(has_tombstones)
+            let has_tombstones = |it: &mut Action| {
+                matches!(it, Action::Send { message: ReplicaMessage::OutOfRangeResponse(_), .. })
+            };
+            while let Some(Action::Send { to, message }) = host.replicas.outputs.pop_front_if(has_tombstones)
             {
-                self.restarts.push((node, to, traffic));
+                self.restarts.push((node, to, message));
             }
             let Some(output) = host.replicas.poll() else { break };
             is_busy = true;

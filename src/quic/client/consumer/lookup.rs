@@ -192,7 +192,7 @@ impl Consumer {
         let Some(position) = self.position().cloned() else { return Ok(None) };
         if position.has_no_epochs() || position.offset() == Offset::default() {
             // There is no record to compare, but the answer identifies the cluster.
-            return match self.request(Question::Epoch(Consume::FINDS_START)).await {
+            return match self.request(Question::Epoch(Consume::LOG_START_PROBE)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
                 Err(failure) => Err(failure),
             };

@@ -23,7 +23,9 @@ use crate::node::{Reply, Request};
 use crate::partition::log::What;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
-use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError, start_in};
+use crate::partition::replicas::io::{
+    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_in,
+};
 
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
@@ -265,8 +267,8 @@ impl ReplicaClient<'_> {
     /// Returns the start of the leader's log.
     async fn start(&self) -> Result<Offset, CopyError> {
         let answer =
-            self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::FINDS_START)).await?;
-        start_in(&answer).ok_or_else(|| match answer {
+            self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::LOG_START_PROBE)).await?;
+        log_start_in(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected_answer_error(),
             Err(error) => CopyError::Refused(self.replicas.leader.clone(), error),
         })

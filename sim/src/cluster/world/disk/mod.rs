@@ -375,7 +375,7 @@ impl NodeDisk {
     /// Lets the files of a segment log grow by only `free_space` bytes. `None` lifts the limit.
     pub(super) fn limit_free_space(&mut self, free_space: Option<u64>) {
         if let Some(folder) = self.folder() {
-            folder.limit(free_space);
+            folder.limit_free_space(free_space);
         }
     }
 

@@ -136,7 +136,11 @@ impl<A: Application> World<A> {
                 ClientOutput::Done { id, result } => {
                     let now = self.instant();
                     let client = &mut self.clients[client_index];
-                    self.checkers.record_verdict(client.attempts.done(now, &result, &client.machine));
+                    self.checkers.record_verdict(client.attempts.on_request_done(
+                        now,
+                        &result,
+                        &client.machine,
+                    ));
                     if let Some((attempt, request)) = client.last_command.take()
                         && result.is_ok()
                     {

@@ -21,7 +21,7 @@ use crate::cluster_state::enrollment::{
     Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode, PendingJoin,
     ReplacedMember,
 };
-use crate::cluster_state::lineage::last_id_before;
+use crate::cluster_state::lineage::highest_id_of_lost_log;
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
@@ -202,7 +202,7 @@ fn admit_joiner(
         .chain(departed_ids)
         .chain(directory.iter().map(|(node, _)| node))
         .chain(enrollment.last);
-    let highest_id_in_lost_log = last_id_before(cx.applied);
+    let highest_id_in_lost_log = highest_id_of_lost_log(cx.applied);
     let highest_used_id = known_ids.chain(highest_id_in_lost_log).max();
     let next_id = |node: &NodeId| NodeId::new(node.value().checked_add(1)?);
     let mut unused_ids = core::iter::successors(highest_used_id, next_id).skip(1);
@@ -240,7 +240,7 @@ pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
 /// Appends a change, unless the applied log has its effect already.
 fn append_change(cx: &mut Context, change: Change) -> Result<EnrollmentResponse, JoinRefusal> {
     let now = cx.cluster_time();
-    if !cx.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
+    if !cx.cluster_state.enrollment().would_have_effect(now.elapsed(), &change)? {
         return Ok(EnrollmentResponse::Done);
     }
     cx.handle_raft(raft::Input::Note(ControlEntry::Enroll(Box::new(change)).seal(now)));
@@ -263,7 +263,7 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
         if membership.is_member_or_suspended(former_member) {
             steady_members.contains(&former_member)
         } else {
-            !has_replicas_for(cx, former_member, node)
+            !has_replicas_to_hand_over(cx, former_member, node)
         }
     };
     let completed_node = enrollment.admissions.keys().find(|node| {
@@ -273,8 +273,9 @@ pub(super) fn review_enrollment(cx: &mut Context, steady_members: &BTreeSet<Node
                 .all(|former_member| is_replacement_settled(**node, former_member))
     });
     // The time is logged at the first expiry, and at least once in each interval.
-    let next_tick_at =
-        enrollment.expiries(logged_time).fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
+    let next_tick_at = enrollment
+        .valid_token_expiries(logged_time)
+        .fold(logged_time.saturating_add(TICK_INTERVAL), Duration::min);
     let is_unresponsive_member = |former_member: NodeId| {
         membership.is_member_or_suspended(former_member) && !steady_members.contains(&former_member)
     };
@@ -308,7 +309,11 @@ pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
 }
 
 /// Returns whether a former member has a replica that its successor can still take over.
-pub(in crate::node) fn has_replicas_for(cx: &Context, former_member: NodeId, successor: NodeId) -> bool {
+pub(in crate::node) fn has_replicas_to_hand_over(
+    cx: &Context,
+    former_member: NodeId,
+    successor: NodeId,
+) -> bool {
     let mut hosted_partitions =
         cx.metadata().partitions_of(former_member).filter_map(|id| cx.metadata().partition(id));
     hosted_partitions.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
@@ -327,7 +332,7 @@ pub(in crate::node) fn superseded_learners(cx: &Context) -> BTreeSet<NodeId> {
 pub(super) fn is_enrolling(cx: &Context) -> bool {
     let enrollment = cx.cluster_state.enrollment();
     !enrollment.admissions.is_empty()
-        || enrollment.expiries(cx.cluster_state.time().elapsed()).next().is_some()
+        || enrollment.valid_token_expiries(cx.cluster_state.time().elapsed()).next().is_some()
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::Term;
 use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::node::upgrades::features::voters_keep_promises;
+use crate::node::upgrades::features::voters_support_leases;
 use crate::raft::TICK;
 
 /// Lease of a leader.
@@ -51,7 +51,7 @@ pub(in crate::node) struct Lease {
 /// lease.
 pub(super) fn next_lease(cx: &Context) -> Option<Lease> {
     let term = cx.soft_state()?.term;
-    let is_allowed = cx.config.limits.lease_reads && voters_keep_promises(cx);
+    let is_allowed = cx.config.limits.lease_reads && voters_support_leases(cx);
     let expires_at = cx.now + lease_duration(cx.config.timing.election_timeout.start);
     is_allowed.then_some(Lease { term, expires_at })
 }

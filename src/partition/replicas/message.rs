@@ -12,7 +12,7 @@ use crate::partition::replica::io::{Answer, Fetch, Fetched};
 
 /// A message between the replicas of two nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(crate) enum Traffic {
+pub(crate) enum ReplicaMessage {
     /// Fetches, or their responses.
     Replication(Message),
     /// Sent by a leader after records, on the same link, to find out whether they were [lost](super::window).
@@ -20,12 +20,12 @@ pub(crate) enum Traffic {
     /// A follower's response to a probe.
     Echo(WindowProbe),
     /// A leader's response to a fetch whose offset is outside its log.
-    Restart(Restart),
+    OutOfRangeResponse(OutOfRangeResponse),
 }
 
 /// The response [`OutOfRange`](crate::partition::replica::io::Answer::OutOfRange), with the leader's [tombstones](super::tombstones).
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(crate) struct Restart {
+pub(crate) struct OutOfRangeResponse {
     pub(crate) partition: PartitionId,
     /// The fetch that this responds to.
     pub(crate) fetch: Fetch,
@@ -35,7 +35,7 @@ pub(crate) struct Restart {
     pub(crate) deleted: Deleted,
 }
 
-impl Restart {
+impl OutOfRangeResponse {
     /// Returns the response without its tombstones.
     pub(crate) fn delivery(&self) -> Delivery {
         let fetched = Fetched { fetch: self.fetch, answer: Answer::OutOfRange { start: self.start } };
@@ -56,7 +56,7 @@ pub(crate) struct WindowProbe {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) enum Action {
     /// Send a message to the replicas of another node.
-    Send { to: NodeId, traffic: Traffic },
+    Send { to: NodeId, message: ReplicaMessage },
     /// Any other action: a change of a log, a disk read, an ISR proposal, or a reply to a client.
     Other(Output),
 }
