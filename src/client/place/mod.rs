@@ -403,16 +403,7 @@ impl Place {
             }
             State::ReadingMarker(known_until) => {
                 let known_until = *known_until;
-                let page = decode::<Page>(answer)?;
-                let marked_token = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
-                let was_open_for_this_entry = marked_token.is_some() && marked_token >= self.token;
-                if was_open_for_this_entry {
-                    self.last_token_of_round = marked_token;
-                    self.state = State::Proceeding;
-                } else {
-                    let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
-                    self.state = State::Waiting { watch, rereads_on_change: false };
-                }
+                self.on_marker_read(&decode(answer)?, known_until);
             }
             State::Draining { unread_range, watch, waits_for_round } => {
                 if let Some(active_watch) = watch {
@@ -446,6 +437,19 @@ impl Place {
             | State::Finished => {}
         }
         Ok(true)
+    }
+
+    /// Proceeds if the marker shows that the barrier was open for this entry, and otherwise waits for changes.
+    fn on_marker_read(&mut self, page: &Page, known_until: LogIndex) {
+        let marked_token = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
+        let was_open_for_this_entry = marked_token.is_some() && marked_token >= self.token;
+        if was_open_for_this_entry {
+            self.last_token_of_round = marked_token;
+            self.state = State::Proceeding;
+        } else {
+            let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), known_until);
+            self.state = State::Waiting { watch, rereads_on_change: false };
+        }
     }
 
     /// Applies changes to the known queue, until the participant may proceed.

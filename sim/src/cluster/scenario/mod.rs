@@ -238,7 +238,6 @@ impl Scenario {
         if let Some((knob, min)) = shape.knob_below_minimum() {
             return invalid(format!("the knob {knob:?} must be at least {min}"));
         }
-        let (_, think_max) = shape.think;
         let ranges = [shape.think, shape.message_micros, shape.write_micros];
         if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
             return invalid(format!("the range from {low} to {high} is empty"));
@@ -252,6 +251,12 @@ impl Scenario {
         if positive_values.contains(&0) {
             return invalid("a count or size in the shape is zero".to_owned());
         }
+        self.check_upper_limits()
+    }
+
+    fn check_upper_limits(&self) -> Result<(), ScenarioError> {
+        let shape = &self.shape;
+        let (_, think_max) = shape.think;
         let times = [
             shape.replace_after,
             shape.election_max,

@@ -22,15 +22,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
     if actor.one_in(3) {
         return replay_history(actor, &keys, watch_id).await;
     }
-    let range = match actor.below(9) {
-        0 => Range::key(keys.random_account(actor)),
-        1 => keys.all(),
-        2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
-        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE_NAME)),
-        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE_NAME)),
-        6 | 7 => Range::prefix(UNUSED_PREFIX),
-        _ => keys.accounts_range(),
-    };
+    let range = random_range(actor, &keys);
     let open_result = if range == Range::prefix(Queue::Election.prefix(RECIPE_NAME)) {
         actor.call(client.watch_election(RECIPE_NAME)).await
     } else if range == Range::prefix(Queue::Service.prefix(RECIPE_NAME)) {
@@ -94,6 +86,18 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
             watch = resumed_watch;
             actor.hit(Mark::WatchContinued);
         }
+    }
+}
+
+fn random_range(actor: &Actor, keys: &Keys) -> Range {
+    match actor.below(9) {
+        0 => Range::key(keys.random_account(actor)),
+        1 => keys.all(),
+        2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
+        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(RECIPE_NAME)),
+        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(RECIPE_NAME)),
+        6 | 7 => Range::prefix(UNUSED_PREFIX),
+        _ => keys.accounts_range(),
     }
 }
 

@@ -238,7 +238,7 @@ async fn check_start(
 /// Reads one partition.
 struct PartitionReader {
     consumer: Consumer,
-    number: u32,
+    partition_number: u32,
     /// Where the user wants to start. `None` after the first read, with a stored position, and for a partition that was added.
     requested_start: Option<Start>,
     on_difference: OnDivergence,
