@@ -8,7 +8,7 @@
 //! * An outcome that the client does not wait for has no effect.
 //! * A retry follows a backoff, unless it has a new sequence number or was redirected to another node.
 //! * A request has a further attempt in flight only after the previous one has been *silent*: without an outcome for
-//!   [`SILENCE_TIMEOUT`], or less for a renewal. A command outside a session never has a further attempt in flight.
+//!   `SILENCE_TIMEOUT`, or less for a renewal. A command outside a session never has a further attempt in flight.
 
 use core::time::Duration;
 
