@@ -16,10 +16,13 @@ const ALARMS_PER_BURST: u64 = 20;
 /// Alarms that clients have set.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Alarms {
+    #[serde(rename = "pending")]
     deadlines: BTreeSet<Duration>,
     /// Sum of the log indexes at which alarms have rung. It differs between nodes whose timers fire at different indexes.
+    #[serde(rename = "rung")]
     rung_index_sum: u64,
     /// Cluster time of the last alarm that was set or has rung.
+    #[serde(rename = "latest")]
     pub(crate) last_activity_time: Duration,
     has_rung_early: bool,
 }

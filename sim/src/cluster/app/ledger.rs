@@ -39,6 +39,7 @@ pub struct Ledger<const RELEASE: u16> {
     fees: u64,
     alarms: Alarms,
     /// A value that no result depends on. A fault changes it on one node, so that only the states differ.
+    #[serde(rename = "scribble")]
     unobserved_value: u64,
     /// A cache of `deposited` that belongs to the process. A state that was only loaded has none.
     #[serde(skip)]

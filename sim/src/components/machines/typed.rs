@@ -35,6 +35,7 @@ pub(super) struct Counter {
     /// Cluster time at which the timer fires. Each command sets it.
     pub(super) deadline: Option<Duration>,
     /// Index of the last command.
+    #[serde(rename = "changed")]
     pub(super) changed_index: LogIndex,
     /// Whether the counter tells the node which keys have changed.
     pub(super) reports_keys: bool,
