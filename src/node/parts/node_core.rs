@@ -126,7 +126,7 @@ impl Core<'_> {
             return;
         }
         // The driver reports an unreachable node while it carries out the outputs of a turn. With new budgets for each
-        // report, the turn would go on until nothing is left to send.
+        // report, the turn would continue until nothing is left to send.
         if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
             self.begin_turn();
         }

@@ -215,7 +215,7 @@ impl FrameReader {
             read.await
         };
         let Ok(Some(received)) = read_result else { return Ok(false) };
-        // The deadline starts anew with each multiple of `CHUNK_BYTES`.
+        // The deadline restarts with each multiple of `CHUNK_BYTES`.
         let completes_chunk = (self.buffer.len() % CHUNK_BYTES) + received.bytes.len() >= CHUNK_BYTES;
         if completes_chunk {
             self.chunk_deadline = None;

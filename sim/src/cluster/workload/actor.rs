@@ -90,7 +90,7 @@ impl Phase {
 pub(crate) enum WorkloadEvent {
     /// What a client of leases, transactions or watches has seen.
     Observed(Observation),
-    /// What a producer or consumer was told.
+    /// The result that a producer or consumer has received.
     Responded(ClientResponse),
     /// What a member of the consumer group has done.
     Delivered(Delivery),
@@ -481,7 +481,7 @@ impl Actor {
         self.report(WorkloadEvent::Observed(observation));
     }
 
-    /// Reports what a producer or consumer was told.
+    /// Reports the result that a producer or consumer has received.
     pub(super) fn report_response(&self, response: ClientResponse) {
         self.report(WorkloadEvent::Responded(response));
     }

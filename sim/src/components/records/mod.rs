@@ -101,7 +101,7 @@ struct World {
 /// A write in progress.
 struct PendingWrite {
     changes: Vec<Change>,
-    /// What the replicas are told when the write completes.
+    /// The notifications for the replicas when the write completes.
     marks: Marks,
     /// The log that is durable once the write completes.
     log: Log,

@@ -119,7 +119,7 @@ impl World {
         self.enter_node_epoch(node_epoch);
     }
 
-    /// Registers the running process anew, which gives it a new node epoch.
+    /// Registers the running process again, which gives it a new node epoch.
     pub(super) fn begin_node_epoch(&mut self) {
         let node_epoch = self.register(NODE_UNDER_TEST);
         self.enter_node_epoch(node_epoch);

@@ -109,7 +109,7 @@ fn values_of(records: &[u8]) -> impl Iterator<Item = u64> {
 /// A sync in progress, with the state at its start.
 #[derive(Clone, Hash)]
 pub(super) struct PendingSync {
-    /// What the replica is told when the sync completes.
+    /// The notification for the replica when the sync completes.
     pub(super) mark: Mark,
     pub(super) log: Log,
     pub(super) high_watermark: u64,

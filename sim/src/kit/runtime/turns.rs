@@ -74,7 +74,7 @@ impl Turns {
         }
     }
 
-    /// Lets the other threads go on until `is_done`, which they must bring about.
+    /// Lets the other threads run until `is_done`, which they must bring about.
     pub fn wait_until(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
             assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");

@@ -152,7 +152,7 @@ impl Part for GossipState {
     }
 }
 
-/// Returns whether the members know that this node leaves, or no member remains to be told.
+/// Returns whether the members know that this node leaves, or no member remains to be notified.
 pub(in crate::node) fn has_left_gossip(cx: &Context) -> bool {
     let is_done = |swim: &Swim| matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced);
     cx.swim.as_deref().is_none_or(is_done)
