@@ -25,14 +25,14 @@ pub(super) fn commands() -> Command {
     let trace = with_path(arg!(--trace <FILE> "Write all events of the run to this file, one per line"));
     let scenario_source = [
         seed.clone().required_unless_present("file"),
-        with_path(arg!(--with_path <FILE> "Scenario file, instead of a seed")).conflicts_with("seed"),
+        with_path(arg!(--file <FILE> "Scenario file, instead of a seed")).conflicts_with("seed"),
     ];
     let save = with_path(arg!(--save <FILE> "Write the resulting scenario to this file, for `replay`"));
     let run = Command::new("run").args([&seed.required(true), &save, &trace]);
     let scenario_file =
-        with_path(arg!(with_path: <FILE> "Scenario file written by `run --save` or `shrink --save`"));
+        with_path(arg!(file: <FILE> "Scenario file written by `run --save` or `shrink --save`"));
     let seeds = arg!(--seeds <SEEDS> "Number of seeds").value_parser(value_parser!(u64).range(1..));
-    let first_seed = with_number(arg!(--first_seed <FROM> "First seed")).default_value("1");
+    let first_seed = with_number(arg!(--from <FROM> "First seed")).default_value("1");
     let shard = arg!(--shard <"I/N"> "Run only shard I of N (counted from 1), to divide a sweep among hosts");
     let shard = shard.default_value("1/1").value_parser(parse_shard);
     let sweep = Command::new("sweep").args([seeds.default_value("100"), first_seed, shard, jobs_flag()]);
