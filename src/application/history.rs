@@ -137,7 +137,7 @@ pub struct Change<V> {
 ///
 /// The history has been compacted, an operator has recovered the cluster, or the index comes from another cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
-#[error("{}; read the current state again", describe(*.after, *.kept))]
+#[error("{}; read the current state again", describe_compacted(*.after, *.kept))]
 pub struct Compacted {
     /// The requested index.
     pub after: LogIndex,
@@ -146,7 +146,7 @@ pub struct Compacted {
     pub kept: LogIndex,
 }
 
-fn describe(after: LogIndex, kept: LogIndex) -> String {
+fn describe_compacted(after: LogIndex, kept: LogIndex) -> String {
     if after > kept {
         format!("index {after} is not from this cluster, whose log ends at {kept}")
     } else {
@@ -172,9 +172,9 @@ impl<V> History<V> {
         History { changes: VecDeque::new(), bytes: 0, kept: index }
     }
 
-    /// Appends a change whose values take `length` bytes. Call [`trim`](History::trim) after each command.
-    pub fn record(&mut self, change: Change<V>, length: usize) {
-        let change_bytes = length + change.key.len();
+    /// Appends a change whose values take `value_bytes` bytes. Call [`trim`](History::trim) after each command.
+    pub fn record(&mut self, change: Change<V>, value_bytes: usize) {
+        let change_bytes = value_bytes + change.key.len();
         self.bytes += change_bytes;
         self.changes.push_back((Arc::new(change), change_bytes));
     }
@@ -184,41 +184,42 @@ impl<V> History<V> {
     /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
         while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
-            let Some((first_change, _)) = self.changes.front() else { return };
-            let Some((last_change, _)) = self.changes.back() else { return };
-            if first_change.at == last_change.at {
+            let Some((oldest_change, _)) = self.changes.front() else { return };
+            let Some((newest_change, _)) = self.changes.back() else { return };
+            if oldest_change.at == newest_change.at {
                 return;
             }
-            let index = first_change.at;
-            self.delete_through(index, &mut |_| {});
+            let index = oldest_change.at;
+            self.drop_through(index, &mut |_| {});
         }
     }
 
     /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
-    /// one to `on_deleted`, in order.
-    pub(crate) fn trim_to(&mut self, bytes_max: usize, mut on_deleted: impl FnMut(&Change<V>)) {
+    /// one to `on_dropped`, in order.
+    pub(crate) fn trim_to(&mut self, bytes_max: usize, mut on_dropped: impl FnMut(&Change<V>)) {
         while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > bytes_max {
-            let Some((first_change, _)) = self.changes.front() else { return };
-            let index = first_change.at;
-            self.delete_through(index, &mut on_deleted);
+            let Some((oldest_change, _)) = self.changes.front() else { return };
+            let index = oldest_change.at;
+            self.drop_through(index, &mut on_dropped);
         }
     }
 
     /// Deletes all changes of the command at `index`, so that clients see a command completely or not at all.
-    fn delete_through(&mut self, index: LogIndex, on_deleted: &mut impl FnMut(&Change<V>)) {
+    fn drop_through(&mut self, index: LogIndex, on_dropped: &mut impl FnMut(&Change<V>)) {
         while let Some((change, change_bytes)) = self.changes.pop_front_if(|(change, _)| change.at <= index) {
             self.bytes -= change_bytes;
-            on_deleted(&change);
+            on_dropped(&change);
         }
         self.kept = index;
     }
 
     /// Returns the index of the last command, if its changes alone have more than `bytes_max` bytes.
-    pub(crate) fn oversized_last_command(&self, bytes_max: usize) -> Option<LogIndex> {
-        let (last_change, _) = self.changes.back()?;
-        let last_changes = self.changes.iter().rev().take_while(|(change, _)| change.at == last_change.at);
-        let last_bytes: usize = last_changes.map(|(_, change_bytes)| change_bytes).sum();
-        (last_bytes > bytes_max).then_some(last_change.at)
+    pub(crate) fn last_index_if_oversized(&self, bytes_max: usize) -> Option<LogIndex> {
+        let (newest_change, _) = self.changes.back()?;
+        let command_changes =
+            self.changes.iter().rev().take_while(|(change, _)| change.at == newest_change.at);
+        let command_bytes: usize = command_changes.map(|(_, change_bytes)| change_bytes).sum();
+        (command_bytes > bytes_max).then_some(newest_change.at)
     }
 
     /// Returns the size of the changes in bytes.

@@ -74,9 +74,9 @@ impl Rules {
     /// # Errors
     ///
     /// Returns [`OtherRules`] if the name differs or the version is not supported.
-    pub fn check(&self, in_force: &RulesInForce) -> Result<(), OtherRules> {
-        let RulesInForce { name, version } = in_force;
-        if !self.has_name(name) {
+    pub fn check(&self, active: &RulesInForce) -> Result<(), OtherRules> {
+        let RulesInForce { name, version } = active;
+        if !self.has_or_had_name(name) {
             return Err(OtherRules::Name { cluster: name.clone(), own: self.name.clone() });
         }
         if !self.versions().contains(version) {
@@ -90,14 +90,14 @@ impl Rules {
         Ok(())
     }
 
-    fn has_name(&self, name: &str) -> bool {
+    fn has_or_had_name(&self, name: &str) -> bool {
         self.name == name || self.former.as_deref() == Some(name)
     }
 
     /// Returns whether two binaries run the same state machine, in any version. An empty name matches every name.
     pub(crate) fn is_same_machine(&self, other: &Rules) -> bool {
         let is_unnamed = self.name.is_empty() || other.name.is_empty();
-        is_unnamed || self.has_name(&other.name) || other.has_name(&self.name)
+        is_unnamed || self.has_or_had_name(&other.name) || other.has_or_had_name(&self.name)
     }
 
     /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
@@ -122,19 +122,19 @@ impl Rules {
 
     /// Returns the version that a leader with this binary activates next, and whether all members support it.
     ///
-    /// `active` is `None` if the log has activated no version yet. `members` has the rules of each member, or `None` if they
+    /// `active` is `None` if the log has activated no version yet. `member_rules` has the rules of each member, or `None` if they
     /// are unknown. `is_new_cluster` means that the cluster has not applied any command yet.
     pub(crate) fn next(
         &self,
         active: Option<&RulesInForce>,
-        members: &[Option<&Rules>],
+        member_rules: &[Option<&Rules>],
         is_new_cluster: bool,
     ) -> NextVersion {
         if !self.is_ahead_of(active) {
             return NextVersion::None;
         }
         let oldest_common_version =
-            members.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
+            member_rules.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
         let version = match active {
             None if is_new_cluster => oldest_common_version,
             None => FIRST_VERSION,
@@ -143,7 +143,7 @@ impl Rules {
             Some(active) => active.version + 1,
         };
         let next = RulesInForce::new(&*self.name, version);
-        let is_ready = members.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
+        let is_ready = member_rules.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
         if is_ready { NextVersion::Ready(next) } else { NextVersion::Unsupported(next) }
     }
 }
@@ -246,8 +246,7 @@ mod tests {
     fn binary_accepts_only_supported_versions_of_its_own_state_machine() {
         let binary = Rules::new("store", 2..=3);
         assert_eq!([2, 3].map(|version| binary.check(&store(version))), [Ok(()), Ok(())]);
-        let errors =
-            [store(1), store(4), RulesInForce::new("shop", 2)].map(|in_force| binary.check(&in_force));
+        let errors = [store(1), store(4), RulesInForce::new("shop", 2)].map(|active| binary.check(&active));
         let reasons = errors.map(|error| error.unwrap_err().to_string());
         assert!(reasons[0].contains("version 1 of \"store\", but this binary supports versions 2 to 3"));
         assert!(reasons[1].contains("version 4 of \"store\""));
@@ -260,12 +259,12 @@ mod tests {
     fn the_version_rises_by_one_when_all_members_support_the_next() {
         let old = Rules::new("store", 1..=1);
         let new = Rules::new("store", 1..=3);
-        let in_force = store(1);
-        let next = |members: &[Option<&Rules>]| new.next(Some(&in_force), members, false);
+        let active = store(1);
+        let next = |member_rules: &[Option<&Rules>]| new.next(Some(&active), member_rules, false);
         assert_eq!(next(&[Some(&new), Some(&new)]), NextVersion::Ready(store(2)));
         assert_eq!(next(&[Some(&new), Some(&old)]), NextVersion::Unsupported(store(2)));
         assert_eq!(next(&[Some(&new), None]), NextVersion::Unsupported(store(2)));
-        assert_eq!(old.next(Some(&in_force), &[Some(&new), Some(&old)], false), NextVersion::None);
+        assert_eq!(old.next(Some(&active), &[Some(&new), Some(&old)], false), NextVersion::None);
         assert_eq!(Rules::default().next(None, &[], true), NextVersion::None);
     }
 
@@ -273,7 +272,8 @@ mod tests {
     fn new_cluster_starts_at_the_oldest_version_that_all_members_support() {
         let early = Rules::new("store", 1..=3);
         let late = Rules::new("store", 2..=3);
-        let next = |members: &[Option<&Rules>], is_new_cluster| early.next(None, members, is_new_cluster);
+        let next =
+            |member_rules: &[Option<&Rules>], is_new_cluster| early.next(None, member_rules, is_new_cluster);
         assert_eq!(next(&[Some(&early), Some(&late)], true), NextVersion::Ready(store(2)));
         let other = Rules::new("store", 1..=1);
         assert_eq!(next(&[Some(&other), Some(&late)], true), NextVersion::Unsupported(store(2)));
@@ -288,15 +288,15 @@ mod tests {
     fn a_state_machine_can_be_renamed() {
         let old = Rules::new("map", 1..=2);
         let new = Rules::new("shop", 2..=2).formerly("map");
-        let in_force = RulesInForce::new("map", 2);
-        assert_eq!(new.check(&in_force), Ok(()));
+        let active = RulesInForce::new("map", 2);
+        assert_eq!(new.check(&active), Ok(()));
         assert!(old.is_same_machine(&new) && new.is_same_machine(&old));
         assert_eq!(
-            new.next(Some(&in_force), &[Some(&new), Some(&old)], false),
+            new.next(Some(&active), &[Some(&new), Some(&old)], false),
             NextVersion::Unsupported(RulesInForce::new("shop", 2))
         );
         assert_eq!(
-            new.next(Some(&in_force), &[Some(&new)], false),
+            new.next(Some(&active), &[Some(&new)], false),
             NextVersion::Ready(RulesInForce::new("shop", 2))
         );
         assert!(!old.is_same_machine(&Rules::new("store", 1..=2)));

@@ -14,11 +14,11 @@ const REMOVED_MARKER: &str = " was removed from the cluster; ";
 /// Beginning of the text for a certificate that did not pass the transport.
 const REFUSED_PREFIX: &str = "the connection was refused: ";
 /// What follows a certificate that has expired, in all releases.
-const CERTIFICATE_EXPIRED: &str = "has expired";
+const CERTIFICATE_EXPIRED_MARKER: &str = "has expired";
 /// What follows the CAs if all of them have expired, in all releases.
-const AUTHORITIES_EXPIRED: &str = "have expired";
+const AUTHORITIES_EXPIRED_MARKER: &str = "have expired";
 /// The words of rustls for an expired certificate, which a refusal may quote.
-const RUSTLS_EXPIRED: &str = "certificate expired";
+const RUSTLS_EXPIRED_MARKER: &str = "certificate expired";
 
 /// The reason why a caller may not make a request. The caller and the audit log get this text.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -45,16 +45,16 @@ impl Denial {
         Denial(format!("{REFUSED_PREFIX}{reason}"))
     }
 
-    /// Returns the reason for a [refusal](Self::refused) of an expired certificate. `possessive` is `our` or `its`.
+    /// Returns the reason for a [refusal](Self::refused) of an expired certificate. `our_or_its` is `our` or `its`.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn expired_certificate_reason(possessive: &str, tls_error: &str) -> String {
-        format!("{possessive} certificate {CERTIFICATE_EXPIRED}, or is not valid yet ({tls_error})")
+    pub(crate) fn expired_certificate_reason(our_or_its: &str, tls_error: &str) -> String {
+        format!("{our_or_its} certificate {CERTIFICATE_EXPIRED_MARKER}, or is not valid yet ({tls_error})")
     }
 
     /// Returns the reason for a [refusal](Self::refused) by an endpoint whose CAs have all expired.
     #[cfg(feature = "quic-base")]
     pub(crate) fn expired_authorities_reason() -> String {
-        format!("all trusted CAs {AUTHORITIES_EXPIRED}")
+        format!("all trusted CAs {AUTHORITIES_EXPIRED_MARKER}")
     }
 }
 
@@ -76,14 +76,14 @@ impl DenialKind {
     /// Returns the kind of the denial with this text.
     pub(crate) fn of(text: &str) -> DenialKind {
         // Keys and other names of the user are quoted, and could contain a marker. So stop at the first quote.
-        let unquoted_text = text.split('"').next().unwrap_or_default();
-        if unquoted_text.contains(REVOKED_MARKER) || unquoted_text.contains(REMOVED_MARKER) {
+        let text_before_quote = text.split('"').next().unwrap_or_default();
+        if text_before_quote.contains(REVOKED_MARKER) || text_before_quote.contains(REMOVED_MARKER) {
             DenialKind::Revoked
-        } else if !unquoted_text.starts_with(REFUSED_PREFIX) {
+        } else if !text_before_quote.starts_with(REFUSED_PREFIX) {
             DenialKind::Permission
-        } else if [CERTIFICATE_EXPIRED, AUTHORITIES_EXPIRED, RUSTLS_EXPIRED]
+        } else if [CERTIFICATE_EXPIRED_MARKER, AUTHORITIES_EXPIRED_MARKER, RUSTLS_EXPIRED_MARKER]
             .iter()
-            .any(|marker| unquoted_text.contains(marker))
+            .any(|marker| text_before_quote.contains(marker))
         {
             DenialKind::Expired
         } else {

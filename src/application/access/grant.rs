@@ -57,7 +57,7 @@ pub enum Resource {
 
 impl Resource {
     /// All kinds except `Produce`, which write access to `Topic` includes.
-    const ALL: [Resource; 5] =
+    const ALL_EXCEPT_PRODUCE: [Resource; 5] =
         [Resource::Key, Resource::Lock, Resource::Topic, Resource::Group, Resource::Custom];
 
     fn as_str(self) -> &'static str {
@@ -82,7 +82,10 @@ impl FromStr for Resource {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Resource, ParseError> {
-        Resource::ALL.into_iter().find(|resource| resource.as_str() == text).ok_or(ParseError::Resource)
+        Resource::ALL_EXCEPT_PRODUCE
+            .into_iter()
+            .find(|resource| resource.as_str() == text)
+            .ok_or(ParseError::Resource)
     }
 }
 
@@ -116,7 +119,10 @@ impl Grant {
     /// Returns a grant for each kind of resource, all with the same prefix.
     #[must_use]
     pub fn all(access: Access, prefix: &str) -> Vec<Grant> {
-        Resource::ALL.into_iter().map(|resource| Grant::new(access, resource, prefix)).collect()
+        Resource::ALL_EXCEPT_PRODUCE
+            .into_iter()
+            .map(|resource| Grant::new(access, resource, prefix))
+            .collect()
     }
 
     /// Returns the lowest feature level whose releases can decode this grant.
@@ -131,7 +137,7 @@ impl Grant {
     }
 
     /// Returns whether this grant gives at least this access to the names that it matches.
-    pub(super) fn includes(&self, access: Access, resource: Resource) -> bool {
+    pub(super) fn allows(&self, access: Access, resource: Resource) -> bool {
         if resource == Resource::Produce {
             return self.access == Access::Write
                 && matches!(self.resource, Resource::Produce | Resource::Topic);
@@ -140,7 +146,7 @@ impl Grant {
     }
 
     /// Returns whether these grants give write access to all names of every kind of resource.
-    pub(super) fn cover_all_resources(grants: &[Grant]) -> bool {
+    pub(super) fn is_full_access(grants: &[Grant]) -> bool {
         Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
     }
 }

@@ -22,7 +22,7 @@ pub struct Permissions<'a> {
     pub grants: &'a [Grant],
     /// The rest of its grants, which need a feature level above [`ACCESS_CONTROL`]. They are kept out of `grants`,
     /// where an authorizer would mistake an exact grant for a prefix.
-    pub(crate) later_grants: &'a [Grant],
+    pub(crate) higher_level_grants: &'a [Grant],
     /// The session of the command, if it has one.
     pub session: Option<LogIndex>,
     /// The version of the state machine that applies the command or answers the query.
@@ -34,8 +34,8 @@ impl<'a> Permissions<'a> {
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
         let base_level_count = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
-        let (grants, later_grants) = grants.split_at(base_level_count);
-        Permissions { caller, grants, later_grants, session: None, version: 1 }
+        let (grants, higher_level_grants) = grants.split_at(base_level_count);
+        Permissions { caller, grants, higher_level_grants, session: None, version: 1 }
     }
 
     /// Iterates over the prefixes to which the client has at least this access.
@@ -57,8 +57,8 @@ impl<'a> Permissions<'a> {
         access: Access,
         resource: Resource,
     ) -> impl Iterator<Item = &'a Grant> + use<'a> {
-        let grants = self.grants.iter().chain(self.later_grants);
-        grants.filter(move |grant| grant.includes(access, resource))
+        let grants = self.grants.iter().chain(self.higher_level_grants);
+        grants.filter(move |grant| grant.allows(access, resource))
     }
 
     /// Checks that the client has this access to one name, by a prefix or by an exact grant.
@@ -96,9 +96,9 @@ impl<'a> Permissions<'a> {
     }
 
     /// Returns the denial for a missing permission.
-    pub(crate) fn missing_permission(&self, access: Access, resource: impl fmt::Display) -> Denial {
+    pub(crate) fn missing_permission(&self, access: Access, target: impl fmt::Display) -> Denial {
         Denial::new(format!(
-            "{} may not {access} {resource}; `access show` lists its grants, and an operator adds one with `access grant`",
+            "{} may not {access} {target}; `access show` lists its grants, and an operator adds one with `access grant`",
             self.caller
         ))
     }
@@ -110,7 +110,7 @@ pub(crate) fn quoted(name: &[u8]) -> String {
     format!("{:?}{ellipsis}", String::from_utf8_lossy(&name[..name.len().min(QUOTED_BYTES_MAX)]))
 }
 
-type Check = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync;
+type CheckFn = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync;
 
 /// Decides which commands and queries of a state machine a restricted client may send.
 ///
@@ -129,18 +129,18 @@ type Check = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync
 /// ```
 #[derive(Clone)]
 pub struct Authorizer {
-    check_command: Arc<Check>,
-    check_query: Arc<Check>,
+    check_command: Arc<CheckFn>,
+    check_query: Arc<CheckFn>,
 }
 
 impl Authorizer {
     /// Creates an authorizer from one check for commands and one for queries.
     #[must_use]
     pub fn new(
-        commands: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
-        queries: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
+        check_command: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
+        check_query: impl Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync + 'static,
     ) -> Authorizer {
-        Authorizer { check_command: Arc::new(commands), check_query: Arc::new(queries) }
+        Authorizer { check_command: Arc::new(check_command), check_query: Arc::new(check_query) }
     }
 
     /// Checks a command.

@@ -208,13 +208,13 @@ impl Policy {
 
     /// Checks that the certificate of a sender is not revoked, and optionally its name.
     pub(crate) fn check_certificate(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
-        let own_process = Sender::from(Caller::Operator);
-        if self.revoked.is_empty() || *sender == own_process {
+        let local_process = Sender::from(Caller::Operator);
+        if self.revoked.is_empty() || *sender == local_process {
             return Ok(());
         }
         let is_checked =
             |revocation: &Revocation| should_check_name || !matches!(revocation, Revocation::Name(_));
-        let mut candidates = revocations_of(sender).filter(is_checked);
+        let mut candidates = possible_revocations(sender).filter(is_checked);
         let Some(revocation) = candidates.find(|revocation| self.revoked.get(revocation).is_some()) else {
             return Ok(());
         };
@@ -243,17 +243,17 @@ impl Policy {
             {
                 Err(PolicyError::NotAClient)
             }
-            Change::Restrict(client, grants) => self.check_grants(client, grants),
+            Change::Restrict(client, grants) => self.check_limits(client, grants),
             Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
-                self.check_grants(client, grants)?;
+                self.check_limits(client, grants)?;
                 let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { NO_GRANTS };
                 // Removing grants cannot exceed a limit, so the check leaves them in.
                 let resulting_grants =
                     self.edited_grants(client, added, NO_GRANTS).ok_or(PolicyError::Unrestricted)?;
-                self.check_grants(client, &resulting_grants)
+                self.check_limits(client, &resulting_grants)
             }
             Change::Revoke(revocation)
-                if revocations_of(operator).any(|own_revocation| own_revocation == *revocation) =>
+                if possible_revocations(operator).any(|own_revocation| own_revocation == *revocation) =>
             {
                 Err(PolicyError::OwnAccess)
             }
@@ -272,7 +272,7 @@ impl Policy {
         }
     }
 
-    fn check_grants(&self, client: &Principal, grants: &[Grant]) -> Result<(), PolicyError> {
+    fn check_limits(&self, client: &Principal, grants: &[Grant]) -> Result<(), PolicyError> {
         if grants.len() > GRANTS_MAX || grants.iter().any(|grant| grant.prefix.len() > PREFIX_BYTES_MAX) {
             return Err(PolicyError::TooLarge);
         }
@@ -284,25 +284,25 @@ impl Policy {
 
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
-            Change::Restrict(client, grants) => self.restrict(client, grants.clone()),
-            Change::Grant(client, grants) => self.edit(client, grants, NO_GRANTS),
-            Change::Withdraw(client, grants) => self.edit(client, NO_GRANTS, grants),
+            Change::Restrict(client, grants) => self.set_grants(client, grants.clone()),
+            Change::Grant(client, grants) => self.edit_grants(client, grants, NO_GRANTS),
+            Change::Withdraw(client, grants) => self.edit_grants(client, NO_GRANTS, grants),
             Change::Unrestrict(client) => _ = self.clients.remove(client),
             Change::Revoke(revocation) => _ = self.revoked.insert(*revocation, ()),
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
         }
     }
 
-    fn edit(&mut self, client: &Principal, added: &[Grant], removed: &[Grant]) {
+    fn edit_grants(&mut self, client: &Principal, added: &[Grant], removed: &[Grant]) {
         if let Some(grants) = self.edited_grants(client, added, removed) {
-            self.restrict(client, grants);
+            self.set_grants(client, grants);
         }
     }
 
-    fn restrict(&mut self, client: &Principal, mut grants: Vec<Grant>) {
+    fn set_grants(&mut self, client: &Principal, mut grants: Vec<Grant>) {
         // `Permissions::new` and `split_off` rely on this order to split the grants by feature level.
         grants.sort_by_key(Grant::level);
-        let is_unrestricted = Grant::cover_all_resources(&grants);
+        let is_unrestricted = Grant::is_full_access(&grants);
         self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));
     }
 
@@ -313,7 +313,7 @@ impl Policy {
             let (lower_level_grants, higher_level_grants) =
                 grants.split_at(grants.partition_point(|grant| grant.level() < level));
             if !higher_level_grants.is_empty() {
-                self.restrict(client, lower_level_grants.to_vec());
+                self.set_grants(client, lower_level_grants.to_vec());
                 changes.push(Change::Grant(*client, higher_level_grants.to_vec()));
             }
         }
@@ -327,7 +327,7 @@ impl Policy {
                 && let Some(client_grants) = self.clients.get(client)
             {
                 let grants = [client_grants.grants.as_slice(), higher_level_grants.as_slice()].concat();
-                self.restrict(client, grants);
+                self.set_grants(client, grants);
             }
         }
     }
@@ -338,6 +338,6 @@ impl Policy {
 }
 
 /// Returns the revocations that would apply to a sender. That of its name comes first.
-fn revocations_of(sender: &Sender) -> impl Iterator<Item = Revocation> {
+fn possible_revocations(sender: &Sender) -> impl Iterator<Item = Revocation> {
     [Revocation::Name(sender.principal)].into_iter().chain(sender.certificate.map(Revocation::Certificate))
 }

@@ -54,7 +54,7 @@ struct Name {
 }
 
 impl Name {
-    const NONE: Name = Name { bytes: [0; NAME_BYTES_MAX], length: 0 };
+    const EMPTY: Name = Name { bytes: [0; NAME_BYTES_MAX], length: 0 };
 
     /// Accepts a DNS label in lower case, or no bytes.
     fn new(label: &[u8]) -> Option<Name> {
@@ -63,7 +63,7 @@ impl Name {
         if !is_label {
             return None;
         }
-        let mut name = Name { length: u8::try_from(label.len()).ok()?, ..Name::NONE };
+        let mut name = Name { length: u8::try_from(label.len()).ok()?, ..Name::EMPTY };
         name.bytes.get_mut(..label.len())?.copy_from_slice(label);
         Some(name)
     }
@@ -118,7 +118,7 @@ impl Principal {
 /// Returns the principal of a certificate that has this role and no name.
 impl From<Caller> for Principal {
     fn from(role: Caller) -> Principal {
-        Principal { role, name: Name::NONE }
+        Principal { role, name: Name::EMPTY }
     }
 }
 
@@ -148,12 +148,12 @@ impl FromStr for Principal {
             let (name, role) = match text.split_once('.') {
                 Some(("", _)) => return None,
                 Some((name, role)) => (Name::new(name.as_bytes())?, role),
-                None => (Name::NONE, text),
+                None => (Name::EMPTY, text),
             };
             let role = match role {
                 "client" => Caller::Client,
                 "operator" => Caller::Operator,
-                node if name == Name::NONE => {
+                node if name == Name::EMPTY => {
                     let node_id: u64 = node.strip_prefix("node-")?.parse().ok()?;
                     Caller::Node(NodeId::new(node_id)?)
                 }

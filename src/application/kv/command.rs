@@ -96,6 +96,6 @@ impl Answer {
 }
 
 /// Encodes an [`Answer::Value`] without copying the value first.
-pub(super) fn encode_value(value: Option<&Bytes>) -> Bytes {
+pub(super) fn encode_value_answer(value: Option<&Bytes>) -> Bytes {
     codec::encode_exactly(&(VALUE_VARIANT_INDEX, value))
 }

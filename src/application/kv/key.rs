@@ -26,7 +26,7 @@ pub(super) enum Key {
 
 impl Key {
     /// Returns the inline form of a key, or `None` if it is too long.
-    pub(super) fn short(bytes: &[u8]) -> Option<Key> {
+    pub(super) fn try_short(bytes: &[u8]) -> Option<Key> {
         let length = u8::try_from(bytes.len()).ok()?;
         let mut short = [0; SHORT_BYTES_MAX + 1];
         let (length_byte, key_bytes) = short.split_last_mut()?;
@@ -36,8 +36,8 @@ impl Key {
     }
 
     /// Looks up a key. Short keys are compared faster with each other than with a slice.
-    pub(super) fn find<'a, V: Clone>(map: &'a SharedMap<Key, V>, key: &[u8]) -> Option<&'a V> {
-        match Key::short(key) {
+    pub(super) fn lookup<'a, V: Clone>(map: &'a SharedMap<Key, V>, key: &[u8]) -> Option<&'a V> {
+        match Key::try_short(key) {
             Some(short_key) => map.get(&short_key),
             None => map.get(key),
         }
@@ -59,13 +59,13 @@ fn to_words(short: &[u8; SHORT_BYTES_MAX + 1]) -> [u64; 3] {
 
 impl From<Bytes> for Key {
     fn from(bytes: Bytes) -> Key {
-        Key::short(&bytes).unwrap_or(Key::Long(bytes))
+        Key::try_short(&bytes).unwrap_or(Key::Long(bytes))
     }
 }
 
 impl From<&[u8]> for Key {
     fn from(bytes: &[u8]) -> Key {
-        Key::short(bytes).unwrap_or_else(|| Key::Long(Bytes::copy_from_slice(bytes)))
+        Key::try_short(bytes).unwrap_or_else(|| Key::Long(Bytes::copy_from_slice(bytes)))
     }
 }
 

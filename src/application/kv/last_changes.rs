@@ -55,7 +55,7 @@ impl LastChanges {
     /// Records a change. Indexes must not decrease.
     pub(super) fn record(&mut self, key: &Bytes, change_index: LogIndex) {
         // Groups that were merged long ago are about to be dropped, so new groups can be precise again.
-        if self.prefix_bytes < PREFIX_BYTES_MAX && is_old(self.prefix_change_index, change_index) {
+        if self.prefix_bytes < PREFIX_BYTES_MAX && is_expired(self.prefix_change_index, change_index) {
             self.prefix_bytes = PREFIX_BYTES_MAX;
             self.prefix_change_index = change_index;
         }
@@ -70,7 +70,7 @@ impl LastChanges {
     fn shrink(&mut self, current_index: LogIndex) {
         let groups = core::mem::take(&mut self.groups);
         for (prefix, change_index) in groups.iter() {
-            if is_old(*change_index, current_index) {
+            if is_expired(*change_index, current_index) {
                 self.unknown_until = self.unknown_until.max(*change_index);
             } else {
                 self.groups.insert(prefix.clone(), *change_index);
@@ -105,7 +105,7 @@ impl LastChanges {
     }
 }
 
-fn is_old(change_index: LogIndex, current_index: LogIndex) -> bool {
+fn is_expired(change_index: LogIndex, current_index: LogIndex) -> bool {
     current_index.value().saturating_sub(change_index.value()) > RETAINED_ENTRIES
 }
 
@@ -113,8 +113,8 @@ fn is_old(change_index: LogIndex, current_index: LogIndex) -> bool {
 mod tests {
     use super::*;
 
-    fn index(change_index: u64) -> LogIndex {
-        LogIndex::new(change_index)
+    fn index(value: u64) -> LogIndex {
+        LogIndex::new(value)
     }
 
     fn key(text: &str) -> Bytes {
@@ -123,10 +123,10 @@ mod tests {
 
     #[test]
     fn change_affects_the_ranges_that_contain_its_key() {
-        let mut merged_index = LastChanges::starting_after(index(10));
-        merged_index.record(&key("config/limit"), index(20));
-        merged_index.record(&key("a key that is longer than its group"), index(30));
-        let changed = |range: &Range, after| !merged_index.is_unchanged_after(range, index(after));
+        let mut summary = LastChanges::starting_after(index(10));
+        summary.record(&key("config/limit"), index(20));
+        summary.record(&key("a key that is longer than its group"), index(30));
+        let changed = |range: &Range, after| !summary.is_unchanged_after(range, index(after));
         for range in [Range::all(), Range::prefix("config/"), Range::key("config/limit")] {
             assert!(changed(&range, 19), "{range:?}");
         }
@@ -141,31 +141,29 @@ mod tests {
 
     #[test]
     fn many_unrelated_keys_use_bounded_memory_and_hide_no_change() {
-        let mut merged_index = LastChanges::starting_after(index(0));
-        merged_index.record(&key("config/limit"), index(1));
+        let mut summary = LastChanges::starting_after(index(0));
+        summary.record(&key("config/limit"), index(1));
         for change_index in 2..50_000_u64 {
             let key = format!("load/{:016x}", change_index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-            merged_index.record(&Bytes::from(key), index(change_index));
-            assert!(merged_index.groups.len() <= GROUPS_MAX);
+            summary.record(&Bytes::from(key), index(change_index));
+            assert!(summary.groups.len() <= GROUPS_MAX);
         }
-        assert!(merged_index.is_unchanged_after(&Range::prefix("config/"), index(1)));
-        assert!(merged_index.is_unchanged_after(&Range::key("config/limit"), index(1)));
-        assert!(!merged_index.is_unchanged_after(&Range::key("config/limit"), index(0)));
-        assert!(!merged_index.is_unchanged_after(&Range::prefix("load/"), index(49_998)));
-        merged_index.record(&key("another"), index(50_000 + RETAINED_ENTRIES));
-        assert_eq!(merged_index.prefix_bytes, PREFIX_BYTES_MAX, "the load may be over");
+        assert!(summary.is_unchanged_after(&Range::prefix("config/"), index(1)));
+        assert!(summary.is_unchanged_after(&Range::key("config/limit"), index(1)));
+        assert!(!summary.is_unchanged_after(&Range::key("config/limit"), index(0)));
+        assert!(!summary.is_unchanged_after(&Range::prefix("load/"), index(49_998)));
+        summary.record(&key("another"), index(50_000 + RETAINED_ENTRIES));
+        assert_eq!(summary.prefix_bytes, PREFIX_BYTES_MAX, "the load may be over");
         for change_index in 0..5000 {
-            merged_index.record(
+            summary.record(
                 &Bytes::from(format!("{change_index:04}")),
                 index(50_001 + RETAINED_ENTRIES + change_index),
             );
         }
         assert!(
-            !merged_index.is_unchanged_after(&Range::key("config/limit"), index(1)),
+            !summary.is_unchanged_after(&Range::key("config/limit"), index(1)),
             "it is too old to be known"
         );
-        assert!(
-            merged_index.is_unchanged_after(&Range::key("config/limit"), index(50_000 + RETAINED_ENTRIES))
-        );
+        assert!(summary.is_unchanged_after(&Range::key("config/limit"), index(50_000 + RETAINED_ENTRIES)));
     }
 }

@@ -29,14 +29,14 @@ impl Eq for OversizedCommand {}
 
 impl OversizedCommand {
     /// Trims a history with `trim`, and keeps a copy if its last command has more than `bytes_max` bytes.
-    pub(super) fn trim(
+    pub(super) fn save_and_trim(
         &mut self,
         history: &mut History<Entry>,
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
         let untrimmed = history
-            .oversized_last_command(bytes_max)
+            .last_index_if_oversized(bytes_max)
             .map(|last_index| UntrimmedHistory { history: history.clone(), last_index });
         let untrimmed_count = history.len();
         trim(history);
@@ -47,7 +47,7 @@ impl OversizedCommand {
     }
 
     /// Returns the changes after an index, if the copy has those that `history` lacks.
-    pub(super) fn after<'a>(
+    pub(super) fn changes_after<'a>(
         &'a self,
         history: &'a History<Entry>,
         index: LogIndex,

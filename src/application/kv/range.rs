@@ -89,12 +89,12 @@ impl Range {
     }
 
     /// Returns whether this is the range of a single key.
-    pub(super) fn is_single(&self) -> bool {
+    pub(super) fn is_single_key(&self) -> bool {
         self.end == End::Alone
     }
 
     /// Returns whether all keys of the range begin with `prefix`.
-    pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
+    pub(super) fn is_within_prefix(&self, prefix: &[u8]) -> bool {
         if !self.start.starts_with(prefix) {
             return false;
         }
@@ -116,7 +116,7 @@ impl Range {
     }
 
     /// Returns the upper bound.
-    pub(super) fn end(&self) -> Bound<&[u8]> {
+    pub(super) fn end_bound(&self) -> Bound<&[u8]> {
         match &self.end {
             End::Alone => Bound::Included(&self.start),
             End::Before(end) => Bound::Excluded(end),

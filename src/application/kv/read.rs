@@ -23,7 +23,7 @@ const SYSTEM_KEYS_END: &[u8] = b"rivven0";
 
 impl KeyValue {
     /// Answers a query. If it is a watch that has waited, none of its keys has changed up to `unchanged_until`.
-    pub(super) fn answer(&self, query: &Query, unchanged_until: LogIndex) -> Bytes {
+    pub(super) fn answer_query(&self, query: &Query, unchanged_until: LogIndex) -> Bytes {
         match query {
             Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
             Query::Count(range) => {
@@ -31,35 +31,37 @@ impl KeyValue {
                 encode_answer(&Ok(to_u64(count)))
             }
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
-            Query::Held { sessions, from } => encode_answer(&Ok(self.ephemeral_keys(sessions, from))),
-            Query::Watch { range, after } => encode_answer(&self.changes(range, unchanged_until.max(*after))),
+            Query::Held { sessions, from } => encode_answer(&Ok(self.ephemeral_keys_page(sessions, from))),
+            Query::Watch { range, after } => {
+                encode_answer(&self.watch_result(range, unchanged_until.max(*after)))
+            }
         }
     }
 
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
         let read_index = scan.at.unwrap_or_else(|| self.last_index());
         // For each key that has changed since `read_index`, the entry that it had then, or `None` if it was absent.
-        let mut undo_entries = SortedMap::new();
+        let mut past_entries = SortedMap::new();
         if read_index < self.last_index() {
             for change in self.changes_after(&scan.range, read_index)? {
-                undo_entries.entry(&change.key[..]).or_insert(&change.before);
+                past_entries.entry(&change.key[..]).or_insert(&change.before);
             }
         }
-        let current_entries = self.entries(&scan.range).map(|(key, entry)| (&key[..], entry));
+        let current_entries = self.entries_in(&scan.range).map(|(key, entry)| (&key[..], entry));
         let mut unchanged_entries =
-            current_entries.filter(|(key, _)| !undo_entries.contains_key(key)).peekable();
-        let mut old_entries = undo_entries
+            current_entries.filter(|(key, _)| !past_entries.contains_key(key)).peekable();
+        let mut reverted_entries = past_entries
             .iter()
             .filter_map(|(key, entry)| entry.as_ref().map(|entry| (*key, entry)))
             .peekable();
         // Merge the two sorted sequences.
         let entries_at_read_index =
-            core::iter::from_fn(|| match (unchanged_entries.peek(), old_entries.peek()) {
-                (Some((unchanged_key, _)), Some((old_key, _))) if old_key < unchanged_key => {
-                    old_entries.next()
+            core::iter::from_fn(|| match (unchanged_entries.peek(), reverted_entries.peek()) {
+                (Some((unchanged_key, _)), Some((reverted_key, _))) if reverted_key < unchanged_key => {
+                    reverted_entries.next()
                 }
                 (Some(_), _) => unchanged_entries.next(),
-                (None, _) => old_entries.next(),
+                (None, _) => reverted_entries.next(),
             });
         let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
         let mut page = Page { entries: Vec::new(), at: read_index, next: None };
@@ -81,7 +83,7 @@ impl KeyValue {
     }
 
     /// Returns a page of ephemeral keys with their sessions. It begins at `first_key` of the first session.
-    fn ephemeral_keys(
+    fn ephemeral_keys_page(
         &self,
         sessions: &RangeInclusive<LogIndex>,
         first_key: &Bytes,
@@ -104,9 +106,9 @@ impl KeyValue {
 
     fn count(&self, range: &Range) -> usize {
         let start = &range.start()[..];
-        let end = range.end();
+        let end = range.end_bound();
         if !self.excludes_system_keys(range) {
-            return self.keys.count(start, end);
+            return self.entries.count(start, end);
         }
         let system_start = SYSTEM_PREFIX.as_bytes();
         let ends_before_system_keys = match end {
@@ -114,18 +116,20 @@ impl KeyValue {
             Bound::Unbounded => false,
         };
         let first_part_end = if ends_before_system_keys { end } else { Bound::Excluded(system_start) };
-        let count_before_system = self.keys.count(start, first_part_end);
-        let count_after_system = self.keys.count(start.max(SYSTEM_KEYS_END), end);
+        let count_before_system = self.entries.count(start, first_part_end);
+        let count_after_system = self.entries.count(start.max(SYSTEM_KEYS_END), end);
         count_before_system + count_after_system
     }
 
-    fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
+    fn watch_result(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut answer_bytes = 0;
         let changes_in_range: Box<dyn Iterator<Item = &Change<Entry>>> =
-            match self.oversized_command.after(self.history()?, after) {
-                Some(all_changes) => Box::new(all_changes.filter(|change| self.includes(range, &change.key))),
+            match self.oversized_command.changes_after(self.history()?, after) {
+                Some(all_changes) => {
+                    Box::new(all_changes.filter(|change| self.range_includes(range, &change.key)))
+                }
                 None => Box::new(self.changes_after(range, after)?),
             };
         for change in changes_in_range {
@@ -162,19 +166,19 @@ impl KeyValue {
         if !is_complete {
             return Err(Compacted { after, kept: history.kept() }.into());
         }
-        Ok(history.retained_after(after).filter(|change| self.includes(range, &change.key)))
+        Ok(history.retained_after(after).filter(|change| self.range_includes(range, &change.key)))
     }
 
     /// Returns the current entries of a range, in order.
-    pub(super) fn entries<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+    pub(super) fn entries_in<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
         let excludes_system_keys = self.excludes_system_keys(range);
         // If system keys are excluded, the range has two parts: one before them, and one after them.
         let is_in_first_part = move |key: &Key| !excludes_system_keys || key[..] < *SYSTEM_PREFIX.as_bytes();
-        let from_start = self.keys.from(Bound::Included(&range.start()[..]));
+        let from_start = self.entries.from(Bound::Included(&range.start()[..]));
         let before_system = from_start.take_while(move |(key, _)| is_in_first_part(key));
         // Without the exclusion, the first part is the whole range.
         let after_system = if excludes_system_keys {
-            Some(self.keys.from(Bound::Included(SYSTEM_KEYS_END.max(range.start()))))
+            Some(self.entries.from(Bound::Included(SYSTEM_KEYS_END.max(range.start()))))
         } else {
             None
         };
@@ -183,12 +187,12 @@ impl KeyValue {
     }
 
     /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
-    fn includes(&self, range: &Range, key: &[u8]) -> bool {
+    fn range_includes(&self, range: &Range, key: &[u8]) -> bool {
         range.contains(key)
             && !(self.excludes_system_keys(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 
     fn excludes_system_keys(&self, range: &Range) -> bool {
-        self.counts_key_versions() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
+        self.follows_system_keys_level() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
     }
 }

@@ -18,22 +18,22 @@ use crate::base::sorted_map::SortedMap;
 const HISTORY_FORMAT_PREFIX: [u8; 2] = [0xff, 1];
 
 /// First bytes of a snapshot of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-const VERSIONS_FORMAT_PREFIX: [u8; 2] = [0xff, 2];
+const KEY_VERSIONS_FORMAT_PREFIX: [u8; 2] = [0xff, 2];
 
 /// Minimum size of an entry in a snapshot, without its key and value, in bytes: their lengths.
 const ENTRY_OVERHEAD_BYTES_MIN: usize = 2;
 
 /// Serializes only a part of each value, for the older snapshot formats.
 struct ProjectedMap<'a, T> {
-    keys: &'a SharedMap<Key, VersionedEntry>,
+    entries: &'a SharedMap<Key, VersionedEntry>,
     project: fn(&VersionedEntry) -> &T,
 }
 
 impl<T: Serialize> Serialize for ProjectedMap<'_, T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeMap as _;
-        let mut map = serializer.serialize_map(Some(self.keys.len()))?;
-        for (key, versioned) in self.keys.iter() {
+        let mut map = serializer.serialize_map(Some(self.entries.len()))?;
+        for (key, versioned) in self.entries.iter() {
             map.serialize_entry(key, (self.project)(versioned))?;
         }
         map.end()
@@ -44,37 +44,38 @@ impl KeyValue {
     /// Returns a lower bound for the length of a snapshot.
     pub(super) fn snapshot_bytes_min(&self) -> usize {
         let history_bytes = self.transaction_state.as_ref().map_or(0, |state| state.history.bytes());
-        self.bytes + self.keys.len() * ENTRY_OVERHEAD_BYTES_MIN + history_bytes
+        self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES_MIN + history_bytes
     }
 
-    pub(super) fn append_snapshot(&self, bytes: &mut Vec<u8>) {
+    pub(super) fn append_snapshot(&self, buffer: &mut Vec<u8>) {
         // Reserve once, because a growing buffer would copy the state several times.
         let entry_bytes = |(key, versioned): (&Key, &VersionedEntry)| {
             ENTRY_OVERHEAD_BYTES + key.len() + versioned.entry.value.len()
         };
-        let entries_bytes: usize = self.keys.iter().map(entry_bytes).sum();
+        let entries_bytes: usize = self.entries.iter().map(entry_bytes).sum();
         let history_bytes = self.transaction_state.as_ref().map_or(0, |state| state.history.bytes());
-        bytes.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + history_bytes);
+        buffer.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + history_bytes);
         match (&self.transaction_state, &self.last_changes) {
             (state, Some(last_changes)) => {
-                bytes.extend_from_slice(&VERSIONS_FORMAT_PREFIX);
-                codec::encode_into(&(&self.keys, state, last_changes), bytes);
+                buffer.extend_from_slice(&KEY_VERSIONS_FORMAT_PREFIX);
+                codec::encode_into(&(&self.entries, state, last_changes), buffer);
             }
             (Some(state), None) => {
-                bytes.extend_from_slice(&HISTORY_FORMAT_PREFIX);
-                let entries = ProjectedMap { keys: &self.keys, project: |versioned| &versioned.entry };
-                codec::encode_into(&(entries, state), bytes);
+                buffer.extend_from_slice(&HISTORY_FORMAT_PREFIX);
+                let entries = ProjectedMap { entries: &self.entries, project: |versioned| &versioned.entry };
+                codec::encode_into(&(entries, state), buffer);
             }
             (None, None) => {
-                let values = ProjectedMap { keys: &self.keys, project: |versioned| &versioned.entry.value };
-                codec::encode_into(&values, bytes);
+                let values =
+                    ProjectedMap { entries: &self.entries, project: |versioned| &versioned.entry.value };
+                codec::encode_into(&values, buffer);
             }
         }
     }
 
-    pub(super) fn read_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+    pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let restore_error = |error: codec::CodecError| RestoreError(error.to_string());
-        if let Some(snapshot) = snapshot.strip_prefix(&VERSIONS_FORMAT_PREFIX) {
+        if let Some(snapshot) = snapshot.strip_prefix(&KEY_VERSIONS_FORMAT_PREFIX) {
             let (keys, state, last_changes) = codec::decode_state(snapshot).map_err(restore_error)?;
             *self = KeyValue::from_parts(keys, state, Some(last_changes));
             return Ok(());
@@ -96,16 +97,16 @@ impl KeyValue {
     }
 
     fn from_parts(
-        keys: SharedMap<Key, VersionedEntry>,
-        state: Option<TransactionState>,
+        entries: SharedMap<Key, VersionedEntry>,
+        transaction_state: Option<TransactionState>,
         last_changes: Option<LastChanges>,
     ) -> KeyValue {
-        let bytes = keys.iter().map(|(key, versioned)| key.len() + versioned.entry.value.len()).sum();
+        let live_bytes = entries.iter().map(|(key, versioned)| key.len() + versioned.entry.value.len()).sum();
         KeyValue {
-            keys,
-            transaction_state: state,
+            entries,
+            transaction_state,
             last_changes,
-            bytes,
+            live_bytes,
             oversized_command: OversizedCommand::default(),
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::authorizer;
-use super::command::{Answer, BorrowedCommand, encode_value};
+use super::command::{Answer, BorrowedCommand, encode_value_answer};
 use super::key::Key;
 use super::last_changes::LastChanges;
 use super::oversized::OversizedCommand;
@@ -56,13 +56,13 @@ use crate::base::shared_map::SharedMap;
 /// covers transactions and watches.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
-    pub(super) keys: SharedMap<Key, VersionedEntry>,
+    pub(super) entries: SharedMap<Key, VersionedEntry>,
     /// `None` before the first transaction.
     pub(super) transaction_state: Option<TransactionState>,
     /// Summary of the changes that the history has dropped. `None` before the first command at feature level [`SYSTEM_KEYS`].
     pub(super) last_changes: Option<LastChanges>,
     /// Size of all keys and values.
-    pub(super) bytes: usize,
+    pub(super) live_bytes: usize,
     /// Keeps the changes of a command that was too large for the history, so that watches still see them.
     pub(super) oversized_command: OversizedCommand,
 }
@@ -95,7 +95,9 @@ impl TransactionState {
     pub(super) fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
         // No key sorts before the empty one.
         let ephemeral_keys = self.ephemeral_keys.iter_from((session, Bytes::new()));
-        ephemeral_keys.take_while(move |((holder, _), ())| *holder == session).map(|((_, key), ())| key)
+        ephemeral_keys
+            .take_while(move |((key_session, _), ())| *key_session == session)
+            .map(|((_, key), ())| key)
     }
 }
 
@@ -109,7 +111,7 @@ impl KeyValue {
     }
 
     /// Returns whether the store follows feature level [`SYSTEM_KEYS`]: it counts versions, and hides system keys.
-    pub(super) fn counts_key_versions(&self) -> bool {
+    pub(super) fn follows_system_keys_level(&self) -> bool {
         self.last_changes.is_some()
     }
 
@@ -118,7 +120,7 @@ impl KeyValue {
     }
 
     pub(super) fn versioned_entry(&self, key: &[u8]) -> Option<&VersionedEntry> {
-        Key::find(&self.keys, key)
+        Key::lookup(&self.entries, key)
     }
 
     /// Returns the number of times that a key was set since it was created; 0 if it does not exist.
@@ -157,7 +159,7 @@ impl StateMachine for KeyValue {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::at_first_level(index), command)
+        self.apply_in(&Context::from_index(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
@@ -165,12 +167,12 @@ impl StateMachine for KeyValue {
             self.record_command_index(context.index);
         }
         if context.feature_level >= SYSTEM_KEYS {
-            self.enable_key_versions();
+            self.enter_system_keys_level();
         }
         let answer = match Transaction::decode(command) {
             // It is not a transaction, but a command on a single key.
             None => match codec::decode_borrowed::<BorrowedCommand<'_>>(command) {
-                Ok(command) => self.execute(context, &command).encode(),
+                Ok(command) => self.execute_command(context, &command).encode(),
                 Err(_) => Answer::Malformed.encode(),
             },
             Some(_) if context.feature_level < TRANSACTIONS => {
@@ -208,7 +210,7 @@ impl StateMachine for KeyValue {
         state.last_index = context.index;
         state.history = History::begin(context.index);
         self.oversized_command = OversizedCommand::default();
-        if self.counts_key_versions() {
+        if self.follows_system_keys_level() {
             self.last_changes = Some(LastChanges::starting_after(context.index));
         }
     }
@@ -236,8 +238,8 @@ impl StateMachine for KeyValue {
 
     fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
         match Query::decode(query) {
-            None => encode_value(self.entry(query).map(|entry| &entry.value)),
-            Some(Ok(query)) => self.answer(&query, unchanged_until),
+            None => encode_value_answer(self.entry(query).map(|entry| &entry.value)),
+            Some(Ok(query)) => self.answer_query(&query, unchanged_until),
             Some(Err(_)) => encode_answer::<()>(&Err(Refusal::Malformed)),
         }
     }
@@ -259,18 +261,18 @@ impl StateMachine for KeyValue {
     }
 
     fn snapshot(&self) -> Bytes {
-        let mut bytes = Vec::new();
-        self.append_snapshot(&mut bytes);
-        bytes.into()
+        let mut buffer = Vec::new();
+        self.append_snapshot(&mut buffer);
+        buffer.into()
     }
 
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        Some(self.snapshot_bytes_min() > bytes)
+    fn is_larger_than(&self, bytes_max: usize) -> Option<bool> {
+        Some(self.snapshot_bytes_min() > bytes_max)
     }
 
     fn freeze(&self) -> Frozen {
         let copy = self.clone();
-        Frozen::appending(move |bytes| copy.append_snapshot(bytes))
+        Frozen::appending(move |buffer| copy.append_snapshot(buffer))
     }
 
     fn decoder(&self) -> Option<Decoder> {
@@ -283,6 +285,6 @@ impl StateMachine for KeyValue {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.read_snapshot(snapshot)
+        self.restore_snapshot(snapshot)
     }
 }

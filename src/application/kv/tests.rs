@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 
-use super::command::encode_value;
+use super::command::encode_value_answer;
 use super::key::Key;
 use super::store::{EPHEMERAL_COMMAND_BYTES_MAX, VersionedEntry};
 use super::*;
@@ -86,7 +86,7 @@ impl Log {
         let text = |(key, stored): (&Key, &VersionedEntry)| {
             format!("{}={}", key.escape_ascii(), stored.entry.value.escape_ascii())
         };
-        self.map.keys.iter().map(text).collect::<Vec<String>>().join(" ")
+        self.map.entries.iter().map(text).collect::<Vec<String>>().join(" ")
     }
 }
 
@@ -137,7 +137,7 @@ fn compare_and_set_changes_only_the_expected_value() {
 fn fast_path_encodings_of_answers_match_the_codec() {
     assert_eq!(Answer::Stored.encode(), codec::encode(&Answer::Stored));
     for value in [None, Some(Bytes::new()), Some(vec![7; 300].into())] {
-        assert_eq!(encode_value(value.as_ref()), codec::encode(&Answer::Value(value)));
+        assert_eq!(encode_value_answer(value.as_ref()), codec::encode(&Answer::Value(value)));
     }
 }
 

@@ -101,7 +101,7 @@ impl Transaction {
     /// Encodes the transaction for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        with_prefix(&[TRANSACTION_PREFIX], self)
+        encode_with_prefix(&[TRANSACTION_PREFIX], self)
     }
 
     /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
@@ -321,7 +321,7 @@ impl Query {
     /// Encodes the query.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        with_prefix(QUERY_PREFIX, self)
+        encode_with_prefix(QUERY_PREFIX, self)
     }
 
     /// Decodes a query, unless it is a key.
@@ -340,7 +340,7 @@ pub fn looks_like_a_query(key: &[u8]) -> bool {
 
 /// Encodes the answer to a transaction or a query.
 pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes {
-    with_prefix(&[TRANSACTION_PREFIX], answer)
+    encode_with_prefix(&[TRANSACTION_PREFIX], answer)
 }
 
 /// Decodes the result of a [`Transaction`], which is a [`Transacted`], or the result of a [`Query`].
@@ -356,7 +356,7 @@ pub fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<Result<T, Ref
     }
 }
 
-fn with_prefix(prefix: &[u8], value: &impl Serialize) -> Bytes {
+fn encode_with_prefix(prefix: &[u8], value: &impl Serialize) -> Bytes {
     let mut bytes = prefix.to_vec();
     codec::encode_into(value, &mut bytes);
     bytes.into()

@@ -15,11 +15,11 @@ use crate::base::id::LogIndex;
 use crate::base::primitives::{to_u64, to_usize};
 
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
-const COMBINED_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
+const COMBINED_FORMAT_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
 /// Size of the field after that prefix, which holds the length of the store's part.
-const LENGTH_PREFIX_BYTES: usize = 8;
+const LENGTH_FIELD_BYTES: usize = 8;
 /// Stands for the unknown index of the last change of a restored state machine. It is later than any index that a watch has seen.
-const ALWAYS_RECENT_INDEX: LogIndex = LogIndex::new(u64::MAX);
+const UNKNOWN_CHANGE_INDEX: LogIndex = LogIndex::new(u64::MAX);
 /// An index that no history has compacted, so that `changed_keys` returns `None` for it only if it is not implemented.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 
@@ -46,7 +46,7 @@ pub struct WithMap<S> {
     /// The active version.
     version: u16,
     /// Index of the last call that may have changed the user's state machine.
-    last_machine_change: LogIndex,
+    last_machine_change_index: LogIndex,
 }
 
 /// The first version that has each of the two parts.
@@ -92,7 +92,7 @@ impl<S: StateMachine> WithMap<S> {
             map_since: FIRST_VERSION,
             machine_since: FIRST_VERSION,
             version: FIRST_VERSION,
-            last_machine_change: LogIndex::default(),
+            last_machine_change_index: LogIndex::default(),
         }
     }
 
@@ -179,19 +179,19 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
-        self.last_machine_change = context.index;
+        self.last_machine_change_index = context.index;
         self.for_active_parts(context, |part| part.raised(context), |part| part.raised(context));
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::at_first_level(index), command)
+        self.apply_in(&Context::from_index(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         match self.route(context.version, command, strip_own_command(command)) {
             Destination::Store(command) => self.store.apply_in(context, command),
             Destination::Machine(command) => {
-                self.last_machine_change = context.index;
+                self.last_machine_change_index = context.index;
                 self.machine.apply_in(context, command)
             }
         }
@@ -201,7 +201,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         match self.route(context.version, command, strip_own_command(command)) {
             Destination::Store(command) => self.store.try_apply(context, command),
             Destination::Machine(command) => {
-                self.last_machine_change = context.index;
+                self.last_machine_change_index = context.index;
                 self.machine.try_apply(context, command)
             }
         }
@@ -240,7 +240,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.last_machine_change = context.index;
+        self.last_machine_change_index = context.index;
         self.for_active_parts(context, |_| {}, |part| part.deadline_reached(context));
     }
 
@@ -253,7 +253,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.last_machine_change = context.index;
+        self.last_machine_change_index = context.index;
         self.for_active_parts(
             context,
             |part| part.session_ended(context, session),
@@ -289,7 +289,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
         let mut keys = self.store.changed_keys(after)?;
-        if self.last_machine_change > after {
+        if self.last_machine_change_index > after {
             match self.machine.changed_keys(after) {
                 Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
                 // The history of the user's state machine does not reach back to `after`.
@@ -333,8 +333,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         self.freeze().write()
     }
 
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        let Some(machine_bytes_max) = bytes.checked_sub(self.store.snapshot_bytes_min()) else {
+    fn is_larger_than(&self, bytes_max: usize) -> Option<bool> {
+        let Some(machine_bytes_max) = bytes_max.checked_sub(self.store.snapshot_bytes_min()) else {
             // The store alone is larger.
             return Some(true);
         };
@@ -351,15 +351,15 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         }
         let store = self.store.freeze();
         let machine = self.machine.freeze();
-        Frozen::appending(move |bytes| {
-            bytes.extend_from_slice(&COMBINED_PREFIX);
-            let length_offset = bytes.len();
-            bytes.put_bytes(0, LENGTH_PREFIX_BYTES);
-            store.append_to(bytes);
-            let store_bytes = to_u64(bytes.len() - length_offset - LENGTH_PREFIX_BYTES);
-            bytes[length_offset..length_offset + LENGTH_PREFIX_BYTES]
-                .copy_from_slice(&store_bytes.to_le_bytes());
-            machine.append_to(bytes);
+        Frozen::appending(move |buffer| {
+            buffer.extend_from_slice(&COMBINED_FORMAT_PREFIX);
+            let length_offset = buffer.len();
+            buffer.put_bytes(0, LENGTH_FIELD_BYTES);
+            store.append_to(buffer);
+            let store_length = to_u64(buffer.len() - length_offset - LENGTH_FIELD_BYTES);
+            buffer[length_offset..length_offset + LENGTH_FIELD_BYTES]
+                .copy_from_slice(&store_length.to_le_bytes());
+            machine.append_to(buffer);
         })
     }
 
@@ -376,7 +376,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             self.store = store;
         }
         self.version = version;
-        self.last_machine_change = ALWAYS_RECENT_INDEX;
+        self.last_machine_change_index = UNKNOWN_CHANGE_INDEX;
         Ok(())
     }
 
@@ -418,7 +418,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
             core::mem::swap(&mut self.store, store);
         }
         self.version = *version;
-        self.last_machine_change = ALWAYS_RECENT_INDEX;
+        self.last_machine_change_index = UNKNOWN_CHANGE_INDEX;
         true
     }
 }
@@ -463,10 +463,10 @@ struct EncodedParts<'a> {
 
 fn split_combined(snapshot: &[u8]) -> Result<EncodedParts<'_>, RestoreError> {
     let malformed = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
-    let rest = snapshot.strip_prefix(&COMBINED_PREFIX).ok_or_else(malformed)?;
-    let (length_prefix, rest) = rest.split_first_chunk::<LENGTH_PREFIX_BYTES>().ok_or_else(malformed)?;
-    let store_bytes = to_usize(u64::from_le_bytes(*length_prefix));
-    let (store, machine) = rest.split_at_checked(store_bytes).ok_or_else(malformed)?;
+    let rest = snapshot.strip_prefix(&COMBINED_FORMAT_PREFIX).ok_or_else(malformed)?;
+    let (length_field, rest) = rest.split_first_chunk::<LENGTH_FIELD_BYTES>().ok_or_else(malformed)?;
+    let store_length = to_usize(u64::from_le_bytes(*length_field));
+    let (store, machine) = rest.split_at_checked(store_length).ok_or_else(malformed)?;
     Ok(EncodedParts { store, machine })
 }
 

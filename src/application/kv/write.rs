@@ -42,7 +42,7 @@ fn overwrite(stored_value: &mut Bytes, value: &[u8]) {
 }
 
 impl KeyValue {
-    pub(super) fn execute(&mut self, context: &Context, command: &BorrowedCommand<'_>) -> Answer {
+    pub(super) fn execute_command(&mut self, context: &Context, command: &BorrowedCommand<'_>) -> Answer {
         match *command {
             BorrowedCommand::Put { key, value } => self.put(context, key, value),
             BorrowedCommand::Get { key } => return Answer::Value(self.value(key)),
@@ -72,17 +72,17 @@ impl KeyValue {
         // Nothing may fail after the first change.
         self.check_operations(context, &operations)?;
         self.record_command_index(context.index);
-        let mut bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
+        let mut scan_bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
         let mut outcomes = Vec::new();
         for operation in operations {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
                     let requested_session = if is_held { context.session } else { None };
-                    let session = self.retained_session(context, &key).or(requested_session);
+                    let session = self.preserved_session(context, &key).or(requested_session);
                     Outcome::Put(self.set_or_delete(key, Some(NewValue { value, session })))
                 }
                 Operation::Delete(range) => {
-                    let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
+                    let keys: Vec<Bytes> = self.entries_in(&range).map(|(key, _)| key.to_bytes()).collect();
                     let deleted_count = to_u64(keys.len());
                     for key in keys {
                         self.set_or_delete(key, None);
@@ -90,7 +90,7 @@ impl KeyValue {
                     Outcome::Deleted(deleted_count)
                 }
                 Operation::Scan(scan) => {
-                    Outcome::Scanned(self.scan_in_transaction(context, scan, &mut bytes_left)?)
+                    Outcome::Scanned(self.scan_in_transaction(context, scan, &mut scan_bytes_left)?)
                 }
             });
         }
@@ -102,15 +102,15 @@ impl KeyValue {
         &self,
         context: &Context,
         scan: Scan,
-        bytes_left: &mut usize,
+        scan_bytes_left: &mut usize,
     ) -> Result<Page, Refusal> {
         let read_index = match scan.at {
             Some(read_index) if context.feature_level < EXACT_SCANS => read_index,
-            Some(_) | None => return self.scan(&scan, bytes_left),
+            Some(_) | None => return self.scan(&scan, scan_bytes_left),
         };
         // Releases before 0.1.4 undo only the changes after the compacted index, and all replicas must agree.
         let scan = Scan { at: Some(read_index.max(self.history()?.kept())), ..scan };
-        Ok(Page { at: read_index, ..self.scan(&scan, bytes_left)? })
+        Ok(Page { at: read_index, ..self.scan(&scan, scan_bytes_left)? })
     }
 
     fn condition_holds(&self, key: &[u8], test: &Test) -> bool {
@@ -128,9 +128,9 @@ impl KeyValue {
 
     /// Checks that all operations will succeed.
     fn check_operations(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
-        let mut new_ephemeral_count = 0;
+        let mut newly_attached_count = 0;
         let mut deleted_count = 0;
-        let is_owned_by_session = |key: &Bytes| {
+        let is_attached_to_session = |key: &Bytes| {
             let session = self.entry(key).and_then(|entry| entry.session);
             session.is_some() && session == context.session
         };
@@ -140,13 +140,13 @@ impl KeyValue {
                     if context.session.is_none() {
                         return Err(Refusal::NoSession);
                     }
-                    if !is_owned_by_session(key) {
-                        new_ephemeral_count += 1;
+                    if !is_attached_to_session(key) {
+                        newly_attached_count += 1;
                     }
                 }
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
-                    deleted_count += self.entries(range).take(DELETED_MAX + 1).count();
+                    deleted_count += self.entries_in(range).take(DELETED_MAX + 1).count();
                     if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
                         return Err(Refusal::TooManyKeys);
                     }
@@ -158,13 +158,13 @@ impl KeyValue {
                 Operation::Scan(_) => {}
             }
         }
-        if new_ephemeral_count == 0 {
+        if newly_attached_count == 0 {
             return Ok(());
         }
         let Some(session) = context.session else { return Ok(()) };
-        let owned_count =
+        let attached_count =
             self.transaction_state.as_ref().map_or(0, |state| state.ephemeral_keys_of(session).count());
-        if owned_count + new_ephemeral_count > Knob::SessionKeys.or(HELD_MAX) {
+        if attached_count + newly_attached_count > Knob::SessionKeys.or(HELD_MAX) {
             Err(Refusal::SessionFull)
         } else {
             Ok(())
@@ -174,7 +174,7 @@ impl KeyValue {
     /// Sets a key outside of a transaction.
     fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         if self.has_history() {
-            let session = self.retained_session(context, key);
+            let session = self.preserved_session(context, key);
             let new_value = NewValue { value: Bytes::copy_from_slice(value), session };
             self.set_or_delete(Bytes::copy_from_slice(key), Some(new_value));
         } else {
@@ -184,12 +184,12 @@ impl KeyValue {
 
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
-        let counts_key_versions = self.counts_key_versions();
+        let counts_key_versions = self.follows_system_keys_level();
         // Below feature level `INDEXES`, every key has the index 0.
         let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
-        let mut previous_length = None;
+        let mut old_value_bytes = None;
         let update_entry = |versioned: &mut VersionedEntry| {
-            previous_length = Some(versioned.entry.value.len());
+            old_value_bytes = Some(versioned.entry.value.len());
             overwrite(&mut versioned.entry.value, value);
             versioned.entry.modified = index;
             if counts_key_versions {
@@ -200,20 +200,20 @@ impl KeyValue {
             let value = Bytes::copy_from_slice(value);
             VersionedEntry::from(Entry { value, created: index, modified: index, session: None })
         };
-        self.keys.change_or_insert(key.into(), update_entry, new_entry);
-        self.bytes += value.len();
-        match previous_length {
-            Some(length) => self.bytes -= length,
-            None => self.bytes += key.len(),
+        self.entries.change_or_insert(key.into(), update_entry, new_entry);
+        self.live_bytes += value.len();
+        match old_value_bytes {
+            Some(length) => self.live_bytes -= length,
+            None => self.live_bytes += key.len(),
         }
     }
 
     /// Sets a key, or deletes it if `new_value` is `None`. Returns the previous entry. The history must have started.
     pub(super) fn set_or_delete(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
-        let counts_key_versions = self.counts_key_versions();
+        let counts_key_versions = self.follows_system_keys_level();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
         let index = state.last_index;
-        let existing = Key::find(&self.keys, &key);
+        let existing = Key::lookup(&self.entries, &key);
         let created = existing.map_or(index, |versioned| versioned.entry.created);
         // An absent key has version 0.
         let old_version = existing.map_or(0, |versioned| versioned.version);
@@ -223,9 +223,9 @@ impl KeyValue {
             Some(entry) => {
                 // Releases before 0.1.2 have no version counter, and all replicas must agree.
                 let version = if counts_key_versions { old_version + 1 } else { 1 };
-                self.keys.insert(key.clone().into(), VersionedEntry { entry, version })
+                self.entries.insert(key.clone().into(), VersionedEntry { entry, version })
             }
-            None => self.keys.remove(&key[..]),
+            None => self.entries.remove(&key[..]),
         };
         let old_entry = replaced.map(|versioned| versioned.entry);
         let mut values_bytes = 0;
@@ -233,14 +233,14 @@ impl KeyValue {
             if let Some(session) = entry.session {
                 state.ephemeral_keys.remove(&(session, key.clone()));
             }
-            self.bytes -= key.len() + entry.value.len();
+            self.live_bytes -= key.len() + entry.value.len();
             values_bytes += entry.value.len();
         }
         if let Some(entry) = &new_entry {
             if let Some(session) = entry.session {
                 state.ephemeral_keys.insert((session, key.clone()), ());
             }
-            self.bytes += key.len() + entry.value.len();
+            self.live_bytes += key.len() + entry.value.len();
             values_bytes += entry.value.len();
         }
         if old_entry.is_some() || new_entry.is_some() {
@@ -251,7 +251,7 @@ impl KeyValue {
     }
 
     /// Returns the session that a system key stays attached to when any client overwrites it. `None` for any other key.
-    fn retained_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
+    fn preserved_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let keeps_session =
             context.feature_level >= LASTING_ATTACHMENTS && key.starts_with(SYSTEM_PREFIX.as_bytes());
         if !keeps_session {
@@ -263,7 +263,7 @@ impl KeyValue {
     /// Records the index of a command, and starts the history on the first call.
     pub(super) fn record_command_index(&mut self, index: LogIndex) {
         let previous_index = LogIndex::new(index.value().saturating_sub(1));
-        if !self.has_history() && self.counts_key_versions() {
+        if !self.has_history() && self.follows_system_keys_level() {
             self.last_changes = Some(LastChanges::starting_after(previous_index));
         }
         let initial_state = || TransactionState {
@@ -282,8 +282,8 @@ impl KeyValue {
         let Some(state) = &mut self.transaction_state else { return };
         match &mut self.last_changes {
             Some(last_changes) => {
-                let bytes_max = self.bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
-                self.oversized_command.trim(&mut state.history, bytes_max, |history| {
+                let bytes_max = self.live_bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
+                self.oversized_command.save_and_trim(&mut state.history, bytes_max, |history| {
                     history.trim_to(bytes_max, |change| last_changes.record(&change.key, change.at));
                 });
             }
@@ -292,8 +292,8 @@ impl KeyValue {
     }
 
     /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-    pub(super) fn enable_key_versions(&mut self) {
-        if !self.counts_key_versions() {
+    pub(super) fn enter_system_keys_level(&mut self) {
+        if !self.follows_system_keys_level() {
             let compacted_index = self.transaction_state.as_ref().map(|state| state.history.kept());
             self.last_changes = Some(LastChanges::starting_after(compacted_index.unwrap_or_default()));
         }

@@ -47,7 +47,7 @@ impl Context {
     }
 
     /// Creates the context of a call of which only the index is known. It assumes feature level 1.
-    pub(in crate::application) fn at_first_level(index: LogIndex) -> Context {
+    pub(in crate::application) fn from_index(index: LogIndex) -> Context {
         Context::new(index, 1)
     }
 }

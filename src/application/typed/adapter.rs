@@ -179,7 +179,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::at_first_level(index), command)
+        self.apply_in(&Context::from_index(index), command)
     }
 
     /// # Panics

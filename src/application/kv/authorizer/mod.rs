@@ -18,9 +18,9 @@ pub(super) fn authorizer() -> Authorizer {
 
 fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
     if let Some(transaction) = Transaction::decode(command) {
-        return check_transaction(permissions, &transaction.map_err(|_| malformed())?);
+        return check_transaction(permissions, &transaction.map_err(|_| malformed_request_denial())?);
     }
-    match codec::decode_borrowed(command).map_err(|_| malformed())? {
+    match codec::decode_borrowed(command).map_err(|_| malformed_request_denial())? {
         BorrowedCommand::Get { key } => check_key(permissions, Access::Read, key),
         BorrowedCommand::Put { key, .. } | BorrowedCommand::CompareAndSet { key, .. } => {
             check_key(permissions, Access::Write, key)
@@ -45,7 +45,7 @@ fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -
 
 fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
     let Some(decoded) = Query::decode(query) else { return check_key(permissions, Access::Read, query) };
-    let range = match decoded.map_err(|_| malformed())? {
+    let range = match decoded.map_err(|_| malformed_request_denial())? {
         Query::Scan(scan) => scan.range,
         Query::Count(range) | Query::Watch { range, .. } => range,
         Query::Version(key) => Range::key(key),
@@ -68,10 +68,10 @@ fn check_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> 
     if range.start().starts_with(SYSTEM_PREFIX.as_bytes()) {
         return check_system_range(permissions, access, range);
     }
-    if range.is_single() {
+    if range.is_single_key() {
         return check_key(permissions, access, range.start());
     }
-    if permissions.prefixes(access, Resource::Key).any(|prefix| range.is_within(prefix.as_bytes())) {
+    if permissions.prefixes(access, Resource::Key).any(|prefix| range.is_within_prefix(prefix.as_bytes())) {
         return Ok(());
     }
     if *range == Range::all() {
@@ -84,18 +84,20 @@ fn check_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> 
 }
 
 fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> Result<(), Denial> {
-    let is_within = |prefix: &str| range.is_within(prefix.as_bytes());
+    let is_within = |prefix: &str| range.is_within_prefix(prefix.as_bytes());
     let mut prefixes = permissions.prefixes(access, Resource::Key);
     if prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
         return Ok(());
     }
-    if range.is_single() && permissions.names(access, Resource::Key).any(|name| range.start() == name) {
+    if range.is_single_key()
+        && permissions.names(access, Resource::Key).any(|granted_key| range.start() == granted_key)
+    {
         return Ok(());
     }
-    if let Some((name, queue_prefix_length)) = system::queue_of(range.start())
-        && range.is_within(&range.start()[..queue_prefix_length])
+    if let Some((lock_name, queue_prefix_length)) = system::queue_of(range.start())
+        && range.is_within_prefix(&range.start()[..queue_prefix_length])
     {
-        return permissions.require_name(access, Resource::Lock, name);
+        return permissions.require_name(access, Resource::Lock, lock_name);
     }
     let is_within_granted_group =
         |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups_prefix(kind, grant)));
@@ -121,7 +123,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
 }
 
 /// Another version of the store might decode the request, so it is not passed on.
-fn malformed() -> Denial {
+fn malformed_request_denial() -> Denial {
     Denial::new("the key-value store cannot decode the request, so it cannot check its permissions")
 }
 

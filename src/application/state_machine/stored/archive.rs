@@ -331,7 +331,7 @@ impl DatabaseHandle {
             {
                 let version = engine.position.snapshot_version();
                 if version > FIRST_VERSION {
-                    let context = Context::at_first_level(engine.position.revision().index);
+                    let context = Context::from_index(engine.position.revision().index);
                     database.raised(&Context { version, ..context })?;
                 }
                 importer.import(&mut **database, version)?;

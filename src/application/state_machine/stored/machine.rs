@@ -46,7 +46,7 @@ impl StateMachine for Stored {
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::at_first_level(index), command)
+        self.apply_in(&Context::from_index(index), command)
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
