@@ -28,9 +28,9 @@ use crate::cluster::observe::coverage::marks;
 use crate::kit::runtime::choice::below;
 use crate::kit::runtime::panics::caught;
 
-const STEPS: u64 = 400;
+const STEP_COUNT: u64 = 400;
 /// Number of addresses that the client starts with.
-const KNOWN_NODES: u64 = 3;
+const INITIAL_ADDRESS_COUNT: u64 = 3;
 const TIMEOUT_MILLIS_MAX: u64 = 3000;
 /// Upper bound of the long timeouts, which outlast two silent attempts.
 const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
@@ -59,7 +59,10 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         verbose,
         marks: MarkCounts::default(),
         now: Instant::ORIGIN,
-        client: ClientMachine::new(Nodes::new((0..KNOWN_NODES).map(address).collect()), Seed::new(seed)),
+        client: ClientMachine::new(
+            Nodes::new((0..INITIAL_ADDRESS_COUNT).map(address).collect()),
+            Seed::new(seed),
+        ),
         newest_session: LogIndex::new(1),
         session_lifetimes: SortedMap::new(),
         pending_requests: SortedMap::new(),
@@ -113,13 +116,13 @@ struct PendingRequest {
     /// Time by which another attempt must follow a silent one.
     retry_deadline: Option<Instant>,
     /// Destination of the last attempt.
-    sent_to: Option<PeerName>,
+    last_destination: Option<PeerName>,
     /// Time of the last outcome that calls for a backoff.
     backoff_started_at: Option<Instant>,
     /// Whether an attempt has ended without revealing if it was applied.
     may_be_applied: bool,
     /// The reply to the last attempt that has an outcome.
-    reply: Option<Reply>,
+    last_reply: Option<Reply>,
 }
 
 #[derive(Clone, Copy)]
@@ -142,11 +145,11 @@ impl PendingRequest {
 impl World {
     fn run(&mut self) {
         // A request has the number of the step that starts it as its ID.
-        for id in 0..STEPS {
+        for step in 0..STEP_COUNT {
             match self.rng.below(40) {
-                0..10 => self.start_request(id),
-                10 => self.cancel_recent_request(id),
-                11..32 if !self.attempts_in_flight.is_empty() => self.complete_attempt(),
+                0..10 => self.start_request(step),
+                10 => self.cancel_recent_request(step),
+                11..32 if !self.attempts_in_flight.is_empty() => self.deliver_random_outcome(),
                 _ => {
                     // A rare long delay exceeds `SILENCE_TIMEOUT`.
                     let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
@@ -159,35 +162,33 @@ impl World {
         assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
     }
 
-    fn cancel_recent_request(&mut self, newest_id: u64) {
-        let id = newest_id.saturating_sub(self.rng.below(10));
+    fn cancel_recent_request(&mut self, step: u64) {
+        let id = step.saturating_sub(self.rng.below(10));
         self.pending_requests.remove(&id);
         self.handle(ClientInput::Cancel { id });
     }
 
     fn start_request(&mut self, id: u64) {
         let millis_max = if self.rng.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
-        let until = self.now + Duration::from_millis(self.rng.below(millis_max));
+        let deadline = self.now + Duration::from_millis(self.rng.below(millis_max));
         let uses_previous_session = self.rng.chance(1, 4);
         let session = if uses_previous_session {
             LogIndex::new(self.newest_session.value() - 1)
         } else {
             self.newest_session
         };
-        let single_request = |request| ClientInput::Ask { id, request, until };
-        let execute = |command| ClientInput::Execute { id, session, command, until };
+        let ask = |request| ClientInput::Ask { id, request, until: deadline };
+        let execute = |command| ClientInput::Execute { id, session, command, until: deadline };
         let (kind, input) = match self.rng.below(20) {
-            0..2 => (RequestKind::Query, single_request(Request::Query { query: "query".into() })),
-            2..4 => {
-                (RequestKind::Command, single_request(Request::Propose(Proposal::Command("command".into()))))
-            }
+            0..2 => (RequestKind::Query, ask(Request::Query { query: "query".into() })),
+            2..4 => (RequestKind::Command, ask(Request::Propose(Proposal::Command("command".into())))),
             4..7 => {
                 let lifetime = Duration::from_millis(self.rng.between(1, 2000));
-                (RequestKind::Open(lifetime), single_request(Request::Propose(Proposal::Open { lifetime })))
+                (RequestKind::Open(lifetime), ask(Request::Propose(Proposal::Open { lifetime })))
             }
             // An empty command only renews the session.
             7..9 => (RequestKind::RenewOrEnd, execute(Bytes::new())),
-            9 => (RequestKind::RenewOrEnd, ClientInput::End { id, session, until }),
+            9 => (RequestKind::RenewOrEnd, ClientInput::End { id, session, until: deadline }),
             10 if self.rng.chance(1, 20) => {
                 (RequestKind::SessionCommand, execute(vec![0; OVERSIZED_COMMAND_BYTES].into()))
             }
@@ -197,27 +198,27 @@ impl World {
             id,
             PendingRequest {
                 kind,
-                until,
+                until: deadline,
                 awaited_attempt: None,
                 silent_at: None,
                 silent_attempts: Vec::new(),
                 retry_deadline: None,
-                sent_to: None,
+                last_destination: None,
                 backoff_started_at: None,
                 may_be_applied: false,
-                reply: None,
+                last_reply: None,
             },
         );
         self.handle(input);
     }
 
-    fn complete_attempt(&mut self) {
-        let position = below(&mut self.rng, self.attempts_in_flight.len());
+    fn deliver_random_outcome(&mut self) {
+        let index = below(&mut self.rng, self.attempts_in_flight.len());
         let is_duplicated = self.rng.chance(1, 8);
         let Attempt { id, attempt, kind } = if is_duplicated {
-            self.attempts_in_flight[position]
+            self.attempts_in_flight[index]
         } else {
-            self.attempts_in_flight.swap_remove(position)
+            self.attempts_in_flight.swap_remove(index)
         };
         let outcome = self.random_outcome(kind);
         if self.verbose {
@@ -234,11 +235,11 @@ impl World {
                 pending.retry_deadline = None;
             }
             pending.awaited_attempt = None;
-            pending.reply = outcome.clone().ok();
+            pending.last_reply = outcome.clone().ok();
             pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
             let is_redirect = matches!(
                 &outcome,
-                Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) if *address != pending.sent_to
+                Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) if *address != pending.last_destination
             );
             if !is_redirect && outcome != Ok(Reply::Expired) {
                 pending.backoff_started_at = Some(self.now);
@@ -246,11 +247,11 @@ impl World {
             return self.handle(ClientInput::Answered { id, attempt, outcome });
         }
         // The client does not wait for this outcome, so it must neither produce an output nor change its timer.
-        let deadline = self.client.deadline();
+        let timer_before = self.client.deadline();
         self.client.handle(self.now, ClientInput::Answered { id, attempt, outcome });
         assert_eq!(
             (self.client.poll(), self.client.deadline()),
-            (None, deadline),
+            (None, timer_before),
             "a stale outcome had an effect"
         );
         self.marks.add(Mark::Ignored, 1);
@@ -258,14 +259,14 @@ impl World {
 
     fn random_outcome(&mut self, kind: RequestKind) -> Result<Reply, Failure> {
         // The address is that of a known node, or of one further node.
-        let other_address = address(self.rng.below(KNOWN_NODES + 1));
+        let random_address = address(self.rng.below(INITIAL_ADDRESS_COUNT + 1));
         Ok(match self.rng.below(22) {
-            0 => return Err(Failure::NotSent(format!("{other_address} is unreachable"))),
+            0 => return Err(Failure::NotSent(format!("{random_address} is unreachable"))),
             1 => return Err(Failure::Refused("unknown issuer".to_owned())),
             2 => return Err(Failure::Lost("the connection broke".to_owned())),
             3 => return Err(Failure::TooLarge(OVERSIZED_COMMAND_BYTES)),
             4 => Reply::Unknown,
-            5..8 => Reply::Rejected(Rejection::NotLeader { leader: None, address: Some(other_address) }),
+            5..8 => Reply::Rejected(Rejection::NotLeader { leader: None, address: Some(random_address) }),
             8 => Reply::Rejected(Rejection::Halted),
             9 => Reply::Rejected(Rejection::Busy),
             10 => Reply::Rejected(Rejection::TooLarge { length: 2, limit: 1 }),
@@ -297,7 +298,7 @@ impl World {
             .collect();
         self.record_silent_attempts();
         self.client.handle_timeout(self.now);
-        self.drain();
+        self.drain_outputs();
         for id in overdue_ids {
             let is_retried =
                 self.pending_requests.get(&id).is_none_or(|pending| pending.retry_deadline.is_none());
@@ -339,10 +340,10 @@ impl World {
 
     fn handle(&mut self, input: ClientInput) {
         self.client.handle(self.now, input);
-        self.drain();
+        self.drain_outputs();
     }
 
-    fn drain(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.client.poll() {
             if self.verbose {
                 println!("{:?} {output:?}", self.now);
@@ -362,8 +363,11 @@ impl World {
             silence_timeout.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
         assert_eq!(pending.awaited_attempt, None, "request {id} has two attempts in flight");
         pending.awaited_attempt = Some(attempt);
-        assert!(!matches!(pending.reply, Some(Reply::Done { .. })), "request {id} has already succeeded");
-        pending.sent_to = Some(to);
+        assert!(
+            !matches!(pending.last_reply, Some(Reply::Done { .. })),
+            "request {id} has already succeeded"
+        );
+        pending.last_destination = Some(to);
         pending.retry_deadline = None;
         assert_ne!(pending.backoff_started_at, Some(self.now), "request {id} was repeated without a pause");
         assert!(
@@ -390,7 +394,7 @@ impl World {
         let may_be_applied = pending.may_be_applied || pending.awaited_attempt.is_some();
         match result {
             Ok(reply) => {
-                assert_eq!(Some(reply), pending.reply.as_ref(), "request {id} ends with another reply");
+                assert_eq!(Some(reply), pending.last_reply.as_ref(), "request {id} ends with another reply");
                 assert!(!matches!(reply, Reply::Rejected(_) | Reply::Unknown), "{reply:?} is no success");
                 self.marks.add(Mark::Applied, u64::from(is_command && *reply != Reply::Expired));
             }

@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 
 use super::history::History;
-use super::host::{HOSTS, Installation, Link, Succession, address};
+use super::host::{HOST_COUNT, Installation, Link, RecoveryCommand, address};
 use super::journal::Journal;
 use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
@@ -42,7 +42,7 @@ pub(super) struct Fleet {
     pub(super) history: History,
     pub(super) replies: SortedMap<RequestId, Reply>,
     /// Whether nodes that run on no host have sent messages.
-    pub(super) has_strangers: bool,
+    pub(super) has_injected_strangers: bool,
     /// Whether the transport tells a recipient the lineage of each sender, as QUIC does in its streams.
     ///
     /// Below [`LINEAGE_IN_MESSAGES_LEVEL`], it does so regardless of this flag.
@@ -70,7 +70,7 @@ impl Fleet {
             isolated_hosts: BTreeSet::new(),
             history: History::default(),
             replies: SortedMap::new(),
-            has_strangers: false,
+            has_injected_strangers: false,
             last_command: 0,
             verbose,
         }
@@ -88,17 +88,18 @@ impl Fleet {
 
     /// Draws a host. It is often the same one, so that several steps concern it.
     pub(super) fn random_host(&mut self) -> u64 {
-        if self.rng.chance(2, 5) { self.favored_host } else { self.rng.between(1, HOSTS + 1) }
+        if self.rng.chance(2, 5) { self.favored_host } else { self.rng.between(1, HOST_COUNT + 1) }
     }
 
     /// Draws the ID of an installed node, or sometimes any low one.
-    pub(super) fn random_node(&mut self) -> NodeId {
-        let mut nodes: Vec<NodeId> =
+    pub(super) fn random_node_id(&mut self) -> NodeId {
+        let mut candidates: Vec<NodeId> =
             self.installations.values().map(|installation| installation.config.id).collect();
         // The node on the favorite host counts twice.
-        nodes.extend(self.installations.get(&self.favored_host).map(|installation| installation.config.id));
-        nodes.extend(NodeId::new(self.rng.between(1, 12)));
-        self.pick(&nodes)
+        candidates
+            .extend(self.installations.get(&self.favored_host).map(|installation| installation.config.id));
+        candidates.extend(NodeId::new(self.rng.between(1, 12)));
+        self.pick(&candidates)
     }
 
     pub(super) fn node(&self, host: u64) -> &NodeMachine<Journal> {
@@ -114,7 +115,7 @@ impl Fleet {
     }
 
     /// Returns the hosts whose running nodes have this lineage, or are to join it.
-    pub(super) fn hosts_of(&self, lineage: Lineage) -> Vec<u64> {
+    pub(super) fn hosts_with_lineage(&self, lineage: Lineage) -> Vec<u64> {
         let lineage_of = |host: u64| self.node(host).lineage().or(self.installations[&host].expected_lineage);
         self.running_hosts().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
     }
@@ -125,26 +126,26 @@ impl Fleet {
     pub(super) fn begin_generation(
         &mut self,
         installation: &mut Installation,
-        succession: Succession,
+        recovery_command: RecoveryCommand,
         is_independent: bool,
     ) {
-        let node = installation.config.id;
+        let node_id = installation.config.id;
         let wall_clock = self.processes.wall_clock();
         let durable = installation.disk.recover().expect("memory does not fail");
         if durable.standing.cluster().is_none() {
             return;
         }
         let cluster_id_seed = is_independent.then(|| Seed::new(self.rng.draw()));
-        if succession == Succession::Recover {
+        if recovery_command == RecoveryCommand::Recover {
             let plan = match cluster_id_seed {
-                Some(seed) => durable.survive_independently(node, wall_clock, seed),
-                None => durable.survive_at(node, wall_clock),
+                Some(seed) => durable.survive_independently(node_id, wall_clock, seed),
+                None => durable.survive_at(node_id, wall_clock),
             };
             let batch = plan.expect("a member can be recovered").batch;
             installation.disk.write(&batch).expect("memory does not fail");
             return;
         }
-        let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
+        let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: node_id };
         let mut file = Vec::new();
         backup::back_up(&mut installation.disk, &owner, &mut file).expect("a member can be backed up");
         installation.disk = MemoryStorage::default();
@@ -253,7 +254,7 @@ impl Fleet {
             };
             let own_id = self.node(host).id();
             if state == (LinkState::Up { node: own_id }) {
-                self.history.self_verified_nodes.insert(own_id);
+                self.history.self_connected_nodes.insert(own_id);
             }
             self.links.entry(host).or_default().insert(name.clone(), link);
             self.processes.handle(host, NodeInput::link(name, state));
@@ -271,7 +272,7 @@ impl Fleet {
     }
 
     /// Sends a message over the first link that has the recipient's address or node ID, even if it leads into another cluster.
-    fn send(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
+    fn send_message(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
         let peer_host = self.links[&host].iter().find_map(|(name, link)| {
             let Link::Up(peer_host) = *link else { return None };
             let is_recipient = match to {
@@ -282,35 +283,39 @@ impl Fleet {
         });
         let Some(peer_host) = peer_host else { return };
         let sender = self.node(host);
-        let sends_lineage_in_streams =
+        let includes_lineage =
             self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
         // The message passes through its encoding, as on a real network.
         let input =
             NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
-        let lineage = if sends_lineage_in_streams { self.stream_lineages.get(&host).copied() } else { None };
-        self.processes.schedule(peer_host, LATENCY, Work::Input(self.lineage_input(peer_host, lineage)));
+        let sender_lineage = if includes_lineage { self.stream_lineages.get(&host).copied() } else { None };
+        self.processes.schedule(
+            peer_host,
+            LATENCY,
+            Work::Input(self.sender_lineage_input(peer_host, sender_lineage)),
+        );
         self.processes.schedule(peer_host, LATENCY, Work::Input(input));
     }
 
     /// Returns the input that tells the node on `host` the lineage of the sender of its next message.
-    fn lineage_input(&self, host: u64, lineage: Option<Lineage>) -> NodeInput {
-        let node = self.node(host).id();
-        Input::peer_lineage(node, lineage).into()
+    fn sender_lineage_input(&self, host: u64, sender_lineage: Option<Lineage>) -> NodeInput {
+        let node_id = self.node(host).id();
+        Input::peer_lineage(node_id, sender_lineage).into()
     }
 
     /// Passes a message without a lineage to a node at once.
     pub(super) fn inject(&mut self, host: u64, from: NodeId, message: Message) {
-        self.processes.handle(host, self.lineage_input(host, None));
+        self.processes.handle(host, self.sender_lineage_input(host, None));
         self.handle_and_drain(host, NodeInput::message(from, message.into()));
     }
 
     /// Returns whether several hosts have this ID.
-    pub(super) fn is_id_duplicated(&self, node: NodeId) -> bool {
-        self.installations.values().filter(|installation| installation.config.id == node).count() > 1
+    pub(super) fn is_id_duplicated(&self, node_id: NodeId) -> bool {
+        self.installations.values().filter(|installation| installation.config.id == node_id).count() > 1
     }
 
     /// Answers a lookup of a node's gossip address. Only the lookup of a name can return a loopback address.
-    fn resolve(&mut self, host: u64, name: PeerName) {
+    fn answer_gossip_lookup(&mut self, host: u64, name: PeerName) {
         // The answer is a random subset of an IPv4, an IPv6, a wildcard and a loopback address.
         let address_texts = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let all_addresses =
@@ -347,7 +352,7 @@ impl Driver for Fleet {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn handle_output(&mut self, host: u64, output: NodeOutput) {
         match output {
-            NodeOutput::Send { to, message } => self.send(host, &to, &message),
+            NodeOutput::Send { to, message } => self.send_message(host, &to, &message),
             NodeOutput::Dial(name) => {
                 self.links.entry(host).or_default().insert(name, Link::Dialing);
             }
@@ -356,7 +361,7 @@ impl Driver for Fleet {
             }
             NodeOutput::Store(task) => self.processes.schedule(host, LATENCY, Work::Task(task)),
             NodeOutput::Job(job) => self.processes.schedule(host, LATENCY, Work::Job(job)),
-            NodeOutput::Gossip(swim::Output::Resolve(name)) => self.resolve(host, name),
+            NodeOutput::Gossip(swim::Output::Resolve(name)) => self.answer_gossip_lookup(host, name),
             NodeOutput::Lineage(lineage) => {
                 self.stream_lineages.insert(host, lineage);
                 self.history.lineages.push(lineage);
@@ -385,5 +390,5 @@ impl Driver for Fleet {
 }
 
 fn correct_dns_records() -> SortedMap<PeerName, u64> {
-    (1..=HOSTS).map(|host| (address(host), host)).collect()
+    (1..=HOST_COUNT).map(|host| (address(host), host)).collect()
 }

@@ -18,7 +18,7 @@ pub(super) struct History {
     /// The lineages that nodes have reported.
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.
-    pub(super) self_verified_nodes: BTreeSet<NodeId>,
+    pub(super) self_connected_nodes: BTreeSet<NodeId>,
     /// Each node with the initial voters to which it has durably agreed.
     pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
     removed: BTreeSet<NodeId>,
@@ -38,7 +38,7 @@ impl History {
         assert_eq!(voters.voters().len(), config.peers.len() + 1, "each listed peer is another founder");
         if config.peers.is_empty() && !config.limits.address_cache_time.is_zero() {
             assert!(
-                self.self_verified_nodes.contains(&config.id),
+                self.self_connected_nodes.contains(&config.id),
                 "a sole founder first reaches itself at its address"
             );
         }
@@ -50,8 +50,8 @@ impl History {
             let has_pledged = |voter: &NodeId| self.pledges.contains(&(*voter, voters.clone()));
             assert!(voters.iter().all(has_pledged), "all founders have pledged to {voters:?}");
             self.marks.add(Mark::Formed, 1);
-        } else if let Event::Membership(members) = event {
-            self.removed.extend(members.removed());
+        } else if let Event::Membership(membership) = event {
+            self.removed.extend(membership.removed());
         } else if *event == Event::TakenIn {
             self.marks.add(Mark::Joined, 1);
         }
@@ -59,10 +59,10 @@ impl History {
 
     pub(super) fn check_halt(&mut self, node: &NodeMachine<Journal>, halt: &Halt) {
         if let Halt::Superseded(supersession) = halt {
-            let is_later = node.lineage().is_some_and(|own_lineage| {
+            let is_later_generation = node.lineage().is_some_and(|own_lineage| {
                 supersession.by != own_lineage && supersession.by.continues(&own_lineage)
             });
-            assert!(is_later, "only a later generation of its own cluster stops a node");
+            assert!(is_later_generation, "only a later generation of its own cluster stops a node");
             self.marks.add(Mark::Superseded, 1);
         } else if *halt == Halt::Removed {
             assert!(self.removed.contains(&node.id()), "only a removed node halts as removed");
@@ -74,19 +74,19 @@ impl History {
 
     pub(super) fn check_state(&mut self, node: &NodeMachine<Journal>) {
         node.assert_invariants();
-        if let Some(members) = node.membership() {
-            self.removed.extend(members.removed());
+        if let Some(membership) = node.membership() {
+            self.removed.extend(membership.removed());
         }
-        let mut previous = None;
+        let mut predecessor = None;
         for command in &node.state_machine().commands {
-            let recorded_predecessor = *self.predecessors.entry(*command).or_insert(previous);
+            let recorded_predecessor = *self.predecessors.entry(*command).or_insert(predecessor);
             assert_eq!(
                 recorded_predecessor,
-                previous,
+                predecessor,
                 "node {} has mixed the logs of two clusters",
                 node.id()
             );
-            previous = Some(*command);
+            predecessor = Some(*command);
         }
         if let Some(swim) = node.gossip() {
             let ip = swim.record().address.ip();

@@ -6,7 +6,7 @@ use rivven_cluster::node::{Config, Lineage, MemoryStorage};
 use super::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
-pub(super) const HOSTS: u64 = 6;
+pub(super) const HOST_COUNT: u64 = 6;
 
 /// What is installed on a host.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(super) struct Installation {
 
 /// The operator's command that begins a new generation of a cluster: `recover` from a disk, or `restore` from a backup.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Succession {
+pub(super) enum RecoveryCommand {
     Recover,
     Restore,
 }

@@ -13,7 +13,7 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Returns whether two binaries may be in one cluster, as far as their names tell.
-    pub(super) fn is_same_machine(&self, other: &Journal) -> bool {
+    pub(super) fn has_compatible_name(&self, other: &Journal) -> bool {
         match (self.rules.name(), other.rules.name()) {
             (Some(name), Some(other_name)) => name == other_name,
             _ => true,

@@ -34,12 +34,12 @@ use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
 /// Silence after which a joining node replaces a member.
-const REPLACEMENT_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
+const REPLACEMENT_SILENCE_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_MILLIS)]).enter();
+    let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_SILENCE_MILLIS)]).enter();
     let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), verbose);
     let result = caught(|| {
         operator::operate(&mut fleet);

@@ -13,14 +13,14 @@ use rivven_cluster::state_machine::Rules;
 use rivven_cluster::swim;
 
 use super::fleet::Fleet;
-use super::host::{HOSTS, Installation, Succession, address};
+use super::host::{HOST_COUNT, Installation, RecoveryCommand, address};
 use super::journal::Journal;
 use super::tokens::TokenRequester;
 use super::{requests, strangers};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 
-const STEPS: usize = 32;
+const STEP_COUNT: usize = 32;
 const FIRST_HOST: u64 = 1;
 /// Number of requests, or of kinds of messages, in one step.
 const BURST_SIZE: usize = 4;
@@ -30,18 +30,18 @@ const LEADERLESS_STEPS_MAX: usize = 6;
 #[derive(Clone, Copy, Debug)]
 enum Action {
     /// Sends a request that changes the members or the metadata.
-    Request,
+    AdminRequest,
     /// Sends a request about join tokens.
-    Enroll,
+    TokenRequest,
     /// Sends messages of nodes that run on no host.
-    Strangers,
+    InjectStrangers,
     Join,
     /// Starts another cluster with one voter.
     Bootstrap,
     /// Begins or heals a network partition.
-    Isolate,
+    ToggleIsolation,
     /// Points a host's DNS record at a random host.
-    Misdirect,
+    MisdirectDns,
     /// Pauses all processes.
     Pause,
     Kill,
@@ -69,13 +69,13 @@ enum RestartChange {
 
 /// Each action with its weight. A seed uses only some of them, so that it repeats those often.
 const ACTIONS: [(Action, usize); 16] = [
-    (Action::Request, 8),
-    (Action::Enroll, 8),
-    (Action::Strangers, 2),
+    (Action::AdminRequest, 8),
+    (Action::TokenRequest, 8),
+    (Action::InjectStrangers, 2),
     (Action::Join, 3),
     (Action::Bootstrap, 1),
-    (Action::Isolate, 2),
-    (Action::Misdirect, 2),
+    (Action::ToggleIsolation, 2),
+    (Action::MisdirectDns, 2),
     (Action::Pause, 1),
     (Action::Kill, 2),
     (Action::Leave, 1),
@@ -94,15 +94,15 @@ struct Operator<'a> {
     /// The chance, in percent, that the operator gets a setting wrong.
     mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
-    tokens: TokenRequester,
+    token_requester: TokenRequester,
 }
 
 /// Sets up one or two clusters, and takes the steps of a seed.
 pub(super) fn operate(fleet: &mut Fleet) {
-    let mut actions = vec![Action::Request, Action::Join, Action::Restart(RestartChange::Nothing)];
+    let mut actions = vec![Action::AdminRequest, Action::Join, Action::Restart(RestartChange::Nothing)];
     for (action, weight) in ACTIONS {
         // The seed includes the action with a chance of one in this many.
-        let one_in = if matches!(action, Action::Request | Action::Enroll) { 2 } else { 3 };
+        let one_in = if matches!(action, Action::AdminRequest | Action::TokenRequest) { 2 } else { 3 };
         if fleet.rng.chance(1, one_in) {
             actions.extend(vec![action; weight]);
         }
@@ -114,7 +114,7 @@ pub(super) fn operate(fleet: &mut Fleet) {
         template,
         mistake_percent,
         used_ids: BTreeSet::new(),
-        tokens: TokenRequester::default(),
+        token_requester: TokenRequester::default(),
     };
     let voter_count = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
     // Sometimes, the name of the first host is misdirected from the start.
@@ -125,19 +125,19 @@ pub(super) fn operate(fleet: &mut Fleet) {
     operator.bootstrap(FIRST_HOST, voter_count);
     let joiner_count = operator.fleet.rng.below(3);
     for host in voter_count + 1..=voter_count + joiner_count {
-        operator.install_new_node(host, operator.next_id(), [address(FIRST_HOST)].into());
+        operator.install_new_node(host, operator.next_unused_id(), [address(FIRST_HOST)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
         // A second cluster runs on the last two hosts. Changed peers can make the clusters meet.
-        operator.bootstrap(HOSTS - 1, HOSTS);
+        operator.bootstrap(HOST_COUNT - 1, HOST_COUNT);
         actions.push(Action::Restart(RestartChange::Peers));
     }
     let delay_millis = operator.fleet.pick(&[0, 4000, 9000]);
     operator.fleet.run_for_millis(delay_millis);
     let mut leaderless_steps = 0;
-    for _ in 0..STEPS {
-        let millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
-        operator.fleet.run_for_millis(millis);
+    for _ in 0..STEP_COUNT {
+        let delay_millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
+        operator.fleet.run_for_millis(delay_millis);
         if operator.fleet.rng.chance(1, 8) {
             operator.fleet.reset_dns();
         }
@@ -147,32 +147,33 @@ pub(super) fn operate(fleet: &mut Fleet) {
             return;
         }
         let action = operator.fleet.pick(&actions);
-        let is_message = matches!(action, Action::Request | Action::Enroll | Action::Strangers);
-        let repetitions = if is_message { BURST_SIZE } else { 1 };
+        let is_burst =
+            matches!(action, Action::AdminRequest | Action::TokenRequest | Action::InjectStrangers);
+        let repetitions = if is_burst { BURST_SIZE } else { 1 };
         for _ in 0..repetitions {
-            operator.act(action);
+            operator.perform(action);
         }
     }
 }
 
 impl Operator<'_> {
-    fn act(&mut self, action: Action) {
+    fn perform(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
         let installed_hosts: Vec<u64> = fleet.installations.keys().copied().collect();
-        // Faults and restarts hit `host`. Requests and messages go to `contact_host`, which usually has a leader.
-        let mut host = fleet.random_host();
-        if !installed_hosts.contains(&host) {
-            host = fleet.pick(&installed_hosts);
+        // Faults and restarts hit `fault_host`. Requests and messages go to `contact_host`, which usually has a leader.
+        let mut fault_host = fleet.random_host();
+        if !installed_hosts.contains(&fault_host) {
+            fault_host = fleet.pick(&installed_hosts);
         }
         let mut contact_hosts = fleet.processes.leaders();
         if contact_hosts.is_empty() || fleet.rng.chance(1, 6) {
             contact_hosts = fleet.running_hosts();
         }
         if contact_hosts.is_empty() {
-            return self.restart(host, RestartChange::Nothing);
+            return self.restart(fault_host, RestartChange::Nothing);
         }
         let contact_host = fleet.pick(&contact_hosts);
-        let spare_host = (1..=HOSTS).find(|host| !fleet.is_running(*host));
+        let spare_host = (1..=HOST_COUNT).find(|fault_host| !fleet.is_running(*fault_host));
         if fleet.rng.chance(1, 3) {
             fleet.propose(contact_host);
         }
@@ -180,44 +181,44 @@ impl Operator<'_> {
         if !fleet.is_running(contact_host) {
             return;
         }
-        fleet.print_event(host, format_args!("{action:?}"));
+        fleet.print_event(fault_host, format_args!("{action:?}"));
         // Without a spare host, a request takes the place of a join or a bootstrap.
         match (action, spare_host) {
-            (Action::Request, _) | (Action::Join | Action::Bootstrap, None) => {
-                requests::send(fleet, contact_host)
+            (Action::AdminRequest, _) | (Action::Join | Action::Bootstrap, None) => {
+                requests::send_random(fleet, contact_host)
             }
-            (Action::Enroll, _) => self.enroll(contact_host),
-            (Action::Strangers, _) => strangers::send(fleet, contact_host),
+            (Action::TokenRequest, _) => self.send_token_request(contact_host),
+            (Action::InjectStrangers, _) => strangers::send_random(fleet, contact_host),
             (Action::Join, Some(spare_host)) => {
-                self.install_new_node(spare_host, self.next_id(), [address(contact_host)].into())
+                self.install_new_node(spare_host, self.next_unused_id(), [address(contact_host)].into())
             }
             (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host, spare_host),
-            (Action::Isolate, _) if fleet.isolated_hosts.is_empty() => {
-                fleet.isolated_hosts = [host, fleet.random_host()].into()
+            (Action::ToggleIsolation, _) if fleet.isolated_hosts.is_empty() => {
+                fleet.isolated_hosts = [fault_host, fleet.random_host()].into()
             }
-            (Action::Isolate, _) => fleet.isolated_hosts.clear(),
-            (Action::Misdirect, _) => {
+            (Action::ToggleIsolation, _) => fleet.isolated_hosts.clear(),
+            (Action::MisdirectDns, _) => {
                 let resolved_host = fleet.random_host();
 
-                fleet.dns.insert(address(host), resolved_host);
-                self.restart(host, RestartChange::Nothing);
+                fleet.dns.insert(address(fault_host), resolved_host);
+                self.restart(fault_host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
                 // The clock jumps, while no process takes a turn.
                 fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
             }
-            (Action::Kill, _) => fleet.stop(host),
+            (Action::Kill, _) => fleet.stop(fault_host),
             (Action::Leave, _) => fleet.handle_and_drain(contact_host, NodeInput::leave()),
-            (Action::Restart(change), _) => self.restart(host, change),
+            (Action::Restart(change), _) => self.restart(fault_host, change),
         }
     }
 
-    fn sample_mistake(&mut self) -> bool {
+    fn draw_mistake(&mut self) -> bool {
         self.fleet.rng.chance(self.mistake_percent, 100)
     }
 
-    fn next_id(&self) -> NodeId {
-        node_id(self.used_ids.last().map_or(1, |last| last.value() + 1))
+    fn next_unused_id(&self) -> NodeId {
+        node_id(self.used_ids.last().map_or(1, |highest_id| highest_id.value() + 1))
     }
 
     /// Installs the initial voters of a cluster on a range of hosts.
@@ -225,15 +226,15 @@ impl Operator<'_> {
         for host in first_host..=last_host {
             self.install_new_node(
                 host,
-                self.next_id(),
+                self.next_unused_id(),
                 (first_host..=last_host).filter(|peer| *peer != host).map(address).collect(),
             );
         }
     }
 
     /// Sends a request about tokens, and may start the node that it admits.
-    fn enroll(&mut self, contact_host: u64) {
-        if let Some((node, host)) = self.tokens.send(self.fleet, contact_host)
+    fn send_token_request(&mut self, contact_host: u64) {
+        if let Some((node, host)) = self.token_requester.send(self.fleet, contact_host)
             && !self.used_ids.contains(&node)
             && self.fleet.rng.chance(1, 3)
         {
@@ -252,13 +253,13 @@ impl Operator<'_> {
             votes: self.fleet.rng.chance(2, 3),
             ..installation.config
         };
-        if self.sample_mistake() {
+        if self.draw_mistake() {
             installation.config.peers.insert(address(self.fleet.random_host()));
         }
-        if self.sample_mistake() {
+        if self.draw_mistake() {
             installation.binary.rules = random_rules(self.fleet);
         }
-        if self.sample_mistake() {
+        if self.draw_mistake() {
             installation.config.partitioning =
                 if installation.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
         }
@@ -266,7 +267,7 @@ impl Operator<'_> {
     }
 
     fn restart(&mut self, mut host: u64, change: RestartChange) {
-        let makes_mistake = self.sample_mistake();
+        let makes_mistake = self.draw_mistake();
         let fleet = &mut *self.fleet;
         let mut installation = fleet.installations[&host].clone();
         // Only a node with a lineage is recovered or restored. Without one, the nodes cannot tell two clusters with the same
@@ -300,13 +301,13 @@ impl Operator<'_> {
                 }
             }
             RestartChange::Recover | RestartChange::Restore if has_lineage => {
-                let succession = if matches!(change, RestartChange::Recover) {
-                    Succession::Recover
+                let recovery_command = if matches!(change, RestartChange::Recover) {
+                    RecoveryCommand::Recover
                 } else {
-                    Succession::Restore
+                    RecoveryCommand::Restore
                 };
                 let is_independent = false;
-                fleet.begin_generation(&mut installation, succession, is_independent);
+                fleet.begin_generation(&mut installation, recovery_command, is_independent);
                 if fleet.rng.chance(1, 2) {
                     fleet.isolated_hosts = [host].into();
                 }

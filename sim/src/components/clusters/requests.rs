@@ -12,13 +12,13 @@ use super::fleet::Fleet;
 use super::host::address;
 use crate::components::envelope::{self, CHANGE_POLICY};
 
-pub(super) fn send(fleet: &mut Fleet, host: u64) {
-    let caller = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node()) } else { Caller::Operator };
+pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
+    let caller = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node_id()) } else { Caller::Operator };
     let request = random_request(fleet, host);
     let must_be_rejected = must_be_rejected(fleet, host, caller, &request);
-    let id = fleet.send_request(host, caller, request.clone());
+    let request_id = fleet.send_request(host, caller, request.clone());
     if must_be_rejected {
-        let reply = fleet.replies.get(&id);
+        let reply = fleet.replies.get(&request_id);
         assert!(
             matches!(reply, Some(Reply::Rejected(_))),
             "{request:?} of {caller:?} was not rejected: {reply:?}"
@@ -31,7 +31,7 @@ pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
 }
 
 fn random_request(fleet: &mut Fleet, host: u64) -> Request {
-    let node = fleet.random_node();
+    let node = fleet.random_node_id();
     let highest_id = fleet
         .installations
         .values()
@@ -42,7 +42,7 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
     let command = match fleet.rng.below(12) {
         0..=3 => {
             return Request::ChangeMembers(
-                (0..fleet.rng.between(1, 3)).map(|_| random_step(fleet)).collect(),
+                (0..fleet.rng.between(1, 3)).map(|_| random_membership_step(fleet)).collect(),
             );
         }
         4 | 5 => {
@@ -61,13 +61,13 @@ fn random_request(fleet: &mut Fleet, host: u64) -> Request {
             let from = fleet.node(host).metadata().feature_level();
             Command::SetFeatureLevel { from, to: from + 1 }
         }
-        _ => random_topic(fleet, host),
+        _ => random_topic_creation(fleet, host),
     };
     Request::Propose(Proposal::Metadata(Box::new(command)))
 }
 
 /// Draws a command that creates a topic with one partition on most of the active nodes.
-fn random_topic(fleet: &mut Fleet, host: u64) -> Command {
+fn random_topic_creation(fleet: &mut Fleet, host: u64) -> Command {
     let mut nodes: Vec<NodeId> = fleet
         .node(host)
         .metadata()
@@ -88,8 +88,8 @@ fn random_topic(fleet: &mut Fleet, host: u64) -> Command {
     Command::CreateTopic { spec, assignments: vec![nodes] }
 }
 
-fn random_step(fleet: &mut Fleet) -> Step {
-    let step_kind = fleet.pick(&[
+fn random_membership_step(fleet: &mut Fleet) -> Step {
+    let make_step = fleet.pick(&[
         Step::Remove,
         Step::Remove,
         Step::Remove,
@@ -98,23 +98,25 @@ fn random_step(fleet: &mut Fleet) -> Step {
         Step::Demote,
         Step::Suspend,
     ]);
-    step_kind(fleet.random_node())
+    make_step(fleet.random_node_id())
 }
 
 fn must_be_rejected(fleet: &Fleet, host: u64, caller: Caller, request: &Request) -> bool {
-    let Some(members) = fleet.node(host).membership() else { return true };
+    let Some(membership) = fleet.node(host).membership() else { return true };
     if let Request::ChangeMembers(steps) = request {
         let is_invalid_step = |step: &Step| match *step {
             Step::Remove(node) => caller != Caller::Operator && caller != Caller::Node(node),
-            Step::Promote(node) | Step::Demote(node) => caller != Caller::Operator || !members.contains(node),
+            Step::Promote(node) | Step::Demote(node) => {
+                caller != Caller::Operator || !membership.contains(node)
+            }
             Step::AddLearner(_) | Step::Suspend(_) => true,
         };
         steps.iter().any(is_invalid_step)
     } else if let Request::AddMember { node, .. } = request {
-        let is_used = members.contains(*node) || members.removed().contains(node);
+        let is_used = membership.contains(*node) || membership.removed().contains(node);
         caller != Caller::Operator || is_used || is_revoked(fleet, host, *node)
     } else if let Request::HandOver { to: Some(node) } = request {
-        caller != Caller::Operator || !members.is_voter(*node)
+        caller != Caller::Operator || !membership.is_voter(*node)
     } else {
         false
     }

@@ -19,65 +19,68 @@ use crate::cluster::world::identities::node_id;
 /// The first ID that no host gets.
 const FIRST_STRANGER_ID: u64 = 1000;
 /// Number of senders in a flood, which is more than a node remembers.
-const FLOOD_SENDERS: u64 = 66;
+const FLOOD_SENDER_COUNT: u64 = 66;
 /// Maximum number of links of a node: one for each temporary peer, and one for each host.
 const LINKS_MAX: usize = TEMPORARY_PEERS_MAX + HOST_COUNT;
 const TEMPORARY_PEERS_MAX: usize = 32;
 const HOST_COUNT: usize = 6;
 /// Number of variants of the library's private `Origin` of a lineage: bootstrap, recovery and restore.
-const ORIGIN_VARIANTS: u64 = 3;
+const ORIGIN_VARIANT_COUNT: u64 = 3;
 
 /// A lineage that no cluster of the fleet has.
 const UNRELATED_LINEAGE: &str = "00000000beef.0.0";
 
 // The tag of a control entry, and those of the private messages that it can carry.
-const CONTROL: u32 = 6;
-const OLDER_CLUSTER: u32 = 11;
-const HELLO: u32 = 65;
-const SUPERSEDED: u32 = 66;
+const CONTROL_TAG: u32 = 6;
+const OLDER_CLUSTER_TAG: u32 = 11;
+const HELLO_TAG: u32 = 65;
+const SUPERSEDED_TAG: u32 = 66;
 
 #[derive(Clone, Copy, Debug)]
 enum MessageKind {
     /// The hello of a node with other initial voters.
-    Founders,
+    FormationGreeting,
     /// The hello of a node with another lineage.
-    Lineage,
+    LineageHello,
     /// A Raft heartbeat of a later term.
     Heartbeat,
     /// A member record, from a node that claims to be a member.
     Announcement,
     /// A notice that an older cluster of the same name exists.
-    Verdict,
+    OlderCluster,
     /// A notice that a lineage has superseded the recipient's, although it is no later generation.
     Superseded,
     /// A notice that the recipient was removed, from a node that is no other member.
-    Dismissal,
+    Removal,
 }
 
-pub(super) fn send(fleet: &mut Fleet, host: u64) {
+pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
     let soft_state_before = fleet.node(host).standing();
-    if !fleet.has_strangers {
+    if !fleet.has_injected_strangers {
         check_other_cluster_is_ignored(fleet, host);
     }
-    fleet.has_strangers = true;
+    fleet.has_injected_strangers = true;
     let kind = fleet.pick(&[
-        MessageKind::Founders,
-        MessageKind::Lineage,
+        MessageKind::FormationGreeting,
+        MessageKind::LineageHello,
         MessageKind::Heartbeat,
         MessageKind::Announcement,
-        MessageKind::Verdict,
+        MessageKind::OlderCluster,
         MessageKind::Superseded,
-        MessageKind::Dismissal,
+        MessageKind::Removal,
     ]);
     let senders = match kind {
-        MessageKind::Lineage if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
-        MessageKind::Founders | MessageKind::Lineage | MessageKind::Heartbeat | MessageKind::Announcement => {
-            let sender_count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDERS]);
+        MessageKind::LineageHello if fleet.rng.chance(1, 3) => vec![fleet.node(host).id()],
+        MessageKind::FormationGreeting
+        | MessageKind::LineageHello
+        | MessageKind::Heartbeat
+        | MessageKind::Announcement => {
+            let sender_count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDER_COUNT]);
             // The first sender repeats its message at the end.
             (0..sender_count).chain([0]).map(|number| node_id(FIRST_STRANGER_ID + number)).collect()
         }
-        MessageKind::Verdict | MessageKind::Superseded => vec![fleet.random_node()],
-        MessageKind::Dismissal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
+        MessageKind::OlderCluster | MessageKind::Superseded => vec![fleet.random_node_id()],
+        MessageKind::Removal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
     };
     fleet.print_event(host, format_args!("{kind:?} from {senders:?}"));
     let halt_before = fleet.node(host).status().halted;
@@ -94,24 +97,24 @@ pub(super) fn send(fleet: &mut Fleet, host: u64) {
 fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
     let from = node_id(FIRST_STRANGER_ID);
     let address = address(FIRST_STRANGER_ID);
-    let cluster = VoterSet::new([from].into()).expect("not empty");
+    let other_voters = VoterSet::new([from].into()).expect("not empty");
     let to = fleet.node(host).id();
     let token = Token::new(1);
-    let own_formation_state = fleet.node(host).status().formation;
-    if !matches!(own_formation_state, FormationState::Formed(_)) {
+    let recipient_state = fleet.node(host).status().formation;
+    if !matches!(recipient_state, FormationState::Formed(_)) {
         return;
     }
-    let (formation_state, follow_up) = if fleet.rng.chance(1, 2) {
-        let record = Listing { address, token, votes: true };
+    let (sender_state, follow_up) = if fleet.rng.chance(1, 2) {
+        let listing = Listing { address, token, votes: true };
         (
-            FormationState::Joining { cluster, token, repairs: false },
-            Message::Announce { listing: record, life: Life::New, proves: None },
+            FormationState::Joining { cluster: other_voters, token, repairs: false },
+            Message::Announce { listing, life: Life::New, proves: None },
         )
     } else {
         let notice = Notice::Refused(Refusal::NotTakenIn { peer: from, reason: String::new() });
-        (FormationState::Formed(cluster), Message::Notice { to, token: Token::default(), notice })
+        (FormationState::Formed(other_voters), Message::Notice { to, token: Token::default(), notice })
     };
-    let answer = Message::Formation(formation::Message::Answer { standing: formation_state, names: None });
+    let answer = Message::Formation(formation::Message::Answer { standing: sender_state, names: None });
     fleet.inject(host, from, answer);
     let refusal_and_indexes = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
     let state_before = refusal_and_indexes(fleet);
@@ -127,36 +130,35 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
 fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind) -> Option<Message> {
     let node = fleet.node(host);
     let to = node.id();
-    let own_lineage = node.lineage();
-    let term = node.standing().map(|soft_state| soft_state.term);
+    let recipient_lineage = node.lineage();
+    let recipient_term = node.standing().map(|soft_state| soft_state.term);
     let is_leader = node.has_committed_in_its_term();
     let initial_voters = node.status().formation.cluster().cloned();
-    let dialed_address = address(host);
+    let recipient_address = address(host);
     let address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
     lineages.push(UNRELATED_LINEAGE.parse().expect("a valid lineage"));
     Some(match kind {
-        MessageKind::Founders => {
+        MessageKind::FormationGreeting => {
             let formed = FormationState::Formed(VoterSet::new([from].into())?);
-            let formation_state =
-                if term.is_none() && fleet.rng.chance(1, 2) { FormationState::Fresh } else { formed };
-            Message::Formation(formation::Message::Greeting {
-                standing: formation_state,
-                names: None,
-                address,
-            })
+            let sender_state = if recipient_term.is_none() && fleet.rng.chance(1, 2) {
+                FormationState::Fresh
+            } else {
+                formed
+            };
+            Message::Formation(formation::Message::Greeting { standing: sender_state, names: None, address })
         }
-        MessageKind::Lineage => {
-            lineages.retain(|lineage| Some(*lineage) != own_lineage);
+        MessageKind::LineageHello => {
+            lineages.retain(|lineage| Some(*lineage) != recipient_lineage);
             let lineage = fleet.pick(&lineages);
-            let origin = fleet.rng.below(ORIGIN_VARIANTS);
+            let origin = fleet.rng.below(ORIGIN_VARIANT_COUNT);
             let initial_voters = fleet.pick(&[None, initial_voters]);
             let is_answer = false;
             let knows_recipient = true;
             extension_message(
                 from,
-                HELLO,
-                &(lineage, origin, initial_voters, address, dialed_address, is_answer, knows_recipient),
+                HELLO_TAG,
+                &(lineage, origin, initial_voters, address, recipient_address, is_answer, knows_recipient),
             )
         }
         // Only a leader knows all members, and can therefore tell that the sender is none.
@@ -165,32 +167,33 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
             let is_misaddressed = fleet.rng.chance(1, 100);
             let to = if is_misaddressed { from } else { to };
-            Message::Raft(raft::Message { to, term: term?.next(), body })
+            Message::Raft(raft::Message { to, term: recipient_term?.next(), body })
         }
         MessageKind::Announcement => {
-            let record = Listing { address, token: Token::default(), votes: true };
-            Message::Announce { listing: record, life: Life::Member, proves: None }
+            let listing = Listing { address, token: Token::default(), votes: true };
+            Message::Announce { listing, life: Life::Member, proves: None }
         }
-        MessageKind::Verdict => {
-            let older_node = fleet.random_node();
+        MessageKind::OlderCluster => {
+            let older_node = fleet.random_node_id();
             let is_final = fleet.rng.chance(1, 2);
-            extension_message(from, OLDER_CLUSTER, &(older_node, is_final))
+            extension_message(from, OLDER_CLUSTER_TAG, &(older_node, is_final))
         }
         MessageKind::Superseded => {
             let is_successor = |lineage: &Lineage| {
-                own_lineage
-                    .is_some_and(|own_lineage| *lineage != own_lineage && lineage.continues(&own_lineage))
+                recipient_lineage.is_some_and(|recipient_lineage| {
+                    *lineage != recipient_lineage && lineage.continues(&recipient_lineage)
+                })
             };
             lineages.retain(|lineage| !is_successor(lineage));
-            extension_message(from, SUPERSEDED, &fleet.pick(&lineages))
+            extension_message(from, SUPERSEDED_TAG, &fleet.pick(&lineages))
         }
-        MessageKind::Dismissal => Message::Dismissed { node: to },
+        MessageKind::Removal => Message::Dismissed { node: to },
     })
 }
 
 /// Encodes a message that [`Message`] has no variant for. It travels as a control entry in a forwarded reply.
 fn extension_message(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
-    let content = codec::encode(&(CONTROL, ClusterTime::default(), tag, fields));
+    let content = codec::encode(&(CONTROL_TAG, ClusterTime::default(), tag, fields));
     let reply = Reply::Entries(vec![Entry::of_command(Position::default(), content)]);
     Message::Forwarded {
         call: CallId { node: from, boot: BootId::new(1), number: 0 },

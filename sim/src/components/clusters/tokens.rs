@@ -62,7 +62,7 @@ enum Response {
 #[derive(Default)]
 pub(super) struct TokenRequester {
     /// Hosts that have confirmed the creation of the token.
-    confirming_hosts: BTreeSet<u64>,
+    hosts_with_token: BTreeSet<u64>,
     /// The host of the previous joining node.
     last_joiner_host: Option<u64>,
 }
@@ -76,7 +76,7 @@ impl TokenRequester {
             _ => fleet.random_host(),
         };
         self.last_joiner_host = Some(joiner_host);
-        let request = if self.confirming_hosts.contains(&contact_host) || fleet.rng.chance(1, 3) {
+        let request = if self.hosts_with_token.contains(&contact_host) || fleet.rng.chance(1, 3) {
             random_request(fleet, joiner_host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
@@ -87,13 +87,13 @@ impl TokenRequester {
                 lifetime,
             })
         };
-        let mut response = send_request(fleet, contact_host, &request)?;
+        let mut response = send_and_check(fleet, contact_host, &request)?;
         if response == Response::Pending {
             fleet.run_for_millis(240);
-            response = send_request(fleet, contact_host, &request)?;
+            response = send_and_check(fleet, contact_host, &request)?;
         }
         if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
-            self.confirming_hosts.insert(contact_host);
+            self.hosts_with_token.insert(contact_host);
         }
         let Response::Admitted(node) = response else { return None };
         fleet.history.marks.add(Mark::Admitted, 1);
@@ -102,15 +102,22 @@ impl TokenRequester {
 }
 
 fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
-    let node = fleet.random_node().value();
+    let node_id = fleet.random_node_id().value();
     // Most joining nodes have the same public key.
-    let key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
-    let replaces = fleet.pick(&[None, Some(node), Some(node)]);
-    let joiner = JoiningNode { token: TOKEN_KEY, key, address: address(joiner_host).to_string(), replaces };
+    let public_key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
+    let replaces = fleet.pick(&[None, Some(node_id), Some(node_id)]);
+    let joiner = JoiningNode {
+        token: TOKEN_KEY,
+        key: public_key,
+        address: address(joiner_host).to_string(),
+        replaces,
+    };
     match fleet.rng.below(40) {
         0 => Request::Change(Change::Revoke(fleet.pick(&[TOKEN_ID, "unknown"]).to_owned())),
-        1 => Request::Change(Change::Admit(node, joiner)),
-        2 | 3 => Request::Change(Change::Certify(node, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])])),
+        1 => Request::Change(Change::Admit(node_id, joiner)),
+        2 | 3 => {
+            Request::Change(Change::Certify(node_id, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])]))
+        }
         4 => Request::Tokens,
         5..=7 => Request::Uncertified,
         8..=10 => Request::Admit(joiner),
@@ -126,9 +133,9 @@ fn valid_signature() -> Vec<u8> {
 }
 
 /// Returns the checked response, or `None` if the node rejects the request.
-fn send_request(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
-    let id = fleet.send_request(host, Caller::Operator, envelope::request(ENROLL, request));
-    let Reply::Answer { answer, .. } = fleet.replies.get(&id)? else { return None };
+fn send_and_check(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
+    let request_id = fleet.send_request(host, Caller::Operator, envelope::request(ENROLL, request));
+    let Reply::Answer { answer, .. } = fleet.replies.get(&request_id)? else { return None };
     let (response, _) = codec::decode_prefix(&answer[PREFIX.len()..]).expect("a response can be decoded");
     let node = fleet.node(host);
     let level = node.metadata().feature_level();
@@ -144,11 +151,15 @@ fn send_request(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Respo
     };
     let is_refused = matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
     assert!(is_valid || is_refused, "{response:?} at level {level} to the invalid {request:?}");
-    let is_known = |id| node.membership().is_some_and(|members| members.has_known(id));
+    let is_or_was_member =
+        |request_id| node.membership().is_some_and(|membership| membership.has_known(request_id));
     if let Response::Admitted(admitted_node) = response {
-        assert!(!is_known(admitted_node), "a joining node got the used ID {admitted_node}");
+        assert!(!is_or_was_member(admitted_node), "a joining node got the used ID {admitted_node}");
     } else if let Response::Preview(Some(replaced_node)) = response {
-        assert!(is_known(replaced_node), "a joining node would replace the unknown node {replaced_node}");
+        assert!(
+            is_or_was_member(replaced_node),
+            "a joining node would replace the unknown node {replaced_node}"
+        );
     }
     Some(response)
 }

@@ -32,9 +32,9 @@ const CHUNK_HEADER_BYTES: usize = 16;
 const RESTORE_TIME: WallSeconds = WallSeconds(200_000_000);
 
 /// The node that has written the backup.
-const AUTHOR: u64 = 1;
-const OTHER_MEMBER: u64 = 2;
-const NON_MEMBER: u64 = 3;
+const AUTHOR_ID: u64 = 1;
+const OTHER_MEMBER_ID: u64 = 2;
+const NON_MEMBER_ID: u64 = 3;
 
 /// A chunk of a backup, with the encoding of the library's private type.
 #[derive(serde::Deserialize, serde::Serialize)]
@@ -66,7 +66,7 @@ struct Head {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Corruption {
     Intact,
-    Flipped,
+    BitFlipped,
     Truncated,
     ChunkMissing,
     ChangesForged,
@@ -75,7 +75,7 @@ enum Corruption {
 impl Corruption {
     const ALL: [Corruption; 5] = [
         Corruption::Intact,
-        Corruption::Flipped,
+        Corruption::BitFlipped,
         Corruption::Truncated,
         Corruption::ChunkMissing,
         Corruption::ChangesForged,
@@ -87,22 +87,22 @@ pub(super) fn back_up_and_restore<S: Storage>(
     run: &mut Run,
     open: impl Fn() -> Result<S, StorageError>,
 ) -> Result<(), StorageError> {
-    let batches = read_all(&mut open()?)?;
-    let has_gaps = batches.iter().any(|(_, batch)| is_gap(batch));
+    let source_batches = read_all(&mut open()?)?;
+    let has_gaps = source_batches.iter().any(|(_, batch)| is_gap(batch));
     let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
     assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
-    let folder = SimFolder::default();
-    let name_exists = run.rng.chance(1, 4);
-    if name_exists {
-        folder.create("backup").expect("the disk is intact");
+    let directory = SimFolder::default();
+    let is_name_taken = run.rng.chance(1, 4);
+    if is_name_taken {
+        directory.create("backup").expect("the disk is intact");
     }
-    let strict_result = back_up_to(&mut open()?, &owner(), &folder, "backup");
+    let strict_result = back_up_to(&mut open()?, &owner(), &directory, "backup");
     assert_eq!(
         strict_result.is_err(),
-        has_gaps || name_exists,
+        has_gaps || is_name_taken,
         "a backup that accepts no gaps returns {strict_result:?}"
     );
-    assert_eq!(folder.has("backup"), name_exists || !has_gaps, "only a complete backup gets its name");
+    assert_eq!(directory.has("backup"), is_name_taken || !has_gaps, "only a complete backup gets its name");
 
     let mut file = Vec::new();
     let report = back_up_with(&mut open()?, None, &owner(), OnGap::Continue, &mut file)
@@ -110,26 +110,27 @@ pub(super) fn back_up_and_restore<S: Storage>(
     assert_eq!(!report.gaps.is_empty(), has_gaps, "a backup misreports its gaps");
     run.marks.add(Mark::BackedUpWithGaps, has_gaps.into());
     for _ in 0..5 {
-        check_random_restore(run, &file, &batches);
+        check_random_restore(run, &file, &source_batches);
     }
     Ok(())
 }
 
-fn open_store(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+fn open_store_as(folder: SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
     let salt = 0;
     SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_progress| {})
 }
 
-fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) {
+fn check_random_restore(run: &mut Run, intact_backup: &[u8], source_batches: &Batches) {
     let corruption = *pick(&mut run.rng, &Corruption::ALL);
     let is_cluster_backup = run.rng.chance(1, 4);
     let file = corrupted_copy(&mut run.rng, intact_backup, corruption, is_cluster_backup);
-    let node = *pick(&mut run.rng, &[AUTHOR, AUTHOR, AUTHOR, AUTHOR, OTHER_MEMBER, NON_MEMBER]);
-    let cluster =
+    let target_id =
+        *pick(&mut run.rng, &[AUTHOR_ID, AUTHOR_ID, AUTHOR_ID, AUTHOR_ID, OTHER_MEMBER_ID, NON_MEMBER_ID]);
+    let target_cluster =
         if run.rng.chance(1, 10) { "other".parse().expect("a valid name") } else { owner().cluster };
-    let is_eligible_node = node == AUTHOR || (node == OTHER_MEMBER && is_cluster_backup);
-    let may_restore = cluster == owner().cluster && is_eligible_node;
-    let target_owner = Owner { cluster, node: NodeId::new(node).expect("not 0") };
+    let is_eligible_node = target_id == AUTHOR_ID || (target_id == OTHER_MEMBER_ID && is_cluster_backup);
+    let may_restore = target_cluster == owner().cluster && is_eligible_node;
+    let target_owner = Owner { cluster: target_cluster, node: NodeId::new(target_id).expect("not 0") };
     run.print_event(format_args!(
         "{target_owner:?} restores a backup: {corruption:?}, of a cluster: {is_cluster_backup}"
     ));
@@ -142,17 +143,17 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
     };
     assert!(may_restore, "{target_owner:?} can restore the backup of another node");
 
-    let disk = SimFolder::default();
-    let is_vacant = populate_directory(&mut run.rng, &disk).expect("the disk is intact");
-    let result = backup.restore_to(&disk, |folder| open_store(folder, &target_owner));
+    let directory = SimFolder::default();
+    let counts_as_empty = populate_directory(&mut run.rng, &directory).expect("the disk is intact");
+    let result = backup.restore_to(&directory, |folder| open_store_as(folder, &target_owner));
     assert_eq!(
         matches!(result, Err(BackupError::NotEmpty { .. })),
-        !is_vacant,
+        !counts_as_empty,
         "a restore returns {result:?}"
     );
-    if !is_vacant {
-        let change_count = disk.pending();
-        assert_eq!(change_count, 0, "a restore changes a used directory");
+    if !counts_as_empty {
+        let pending_change_count = directory.pending();
+        assert_eq!(pending_change_count, 0, "a restore changes a used directory");
         return run.marks.add(Mark::DirectoryRefused, 1);
     }
     assert_eq!(
@@ -164,14 +165,14 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
         corruption == Corruption::ChangesForged || result.is_ok() == (corruption == Corruption::Intact),
         "{corruption:?}: {result:?}"
     );
-    let open_result = open_or_quarantine(&disk, |folder| open_store(folder, &target_owner));
+    let open_result = open_or_quarantine(&directory, |folder| open_store_as(folder, &target_owner));
     if result.is_err() {
         assert!(
             matches!(open_result, Err(StorageError::Unfinished { .. })),
             "a node starts after a failed restore"
         );
         let retry = Backup::read(intact_backup).and_then(|backup| {
-            backup.at(RESTORE_TIME).restore_to(&disk, |folder| open_store(folder, &owner()))
+            backup.at(RESTORE_TIME).restore_to(&directory, |folder| open_store_as(folder, &owner()))
         });
         retry.expect("a failed restore can be repeated");
         return run.marks.add(Mark::BackupRejected, 1);
@@ -185,9 +186,9 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
     );
     let restored_batches = read_logs(&mut store, &recovered.logs).expect("a restored store is readable");
     // The metadata of this cluster has no partitions.
-    let expected = if is_cluster_backup { &[] } else { &batches[..] };
+    let expected_batches = if is_cluster_backup { &[] } else { &source_batches[..] };
     assert!(
-        corruption == Corruption::ChangesForged || restored_batches == expected,
+        corruption == Corruption::ChangesForged || restored_batches == expected_batches,
         "a restore yields other batches"
     );
     run.marks.add(Mark::Restored, 1);
@@ -195,7 +196,7 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], batches: &Batches) 
 
 /// Checks that `verify` rejects exactly the backups with invalid checksums or lengths. A missing chunk may go either way.
 fn check_verification(file: &[u8], corruption: Corruption) {
-    let is_damaged = matches!(corruption, Corruption::Flipped | Corruption::Truncated);
+    let is_damaged = matches!(corruption, Corruption::BitFlipped | Corruption::Truncated);
     let is_verified = Backup::read(file).and_then(Backup::verify).is_ok();
     assert!(
         corruption == Corruption::ChunkMissing || is_verified != is_damaged,
@@ -204,28 +205,28 @@ fn check_verification(file: &[u8], corruption: Corruption) {
 }
 
 /// Puts drawn files into a directory. Returns whether it still counts as vacant.
-fn populate_directory(rng: &mut Stream, disk: &SimFolder) -> Result<bool, BackupError> {
-    let mut is_vacant = true;
+fn populate_directory(rng: &mut Stream, directory: &SimFolder) -> Result<bool, BackupError> {
+    let mut counts_as_empty = true;
     if rng.chance(1, 2) {
-        let mut store = open_store(disk.attach(), &owner())?;
+        let mut store = open_store_as(directory.attach(), &owner())?;
         assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
         if rng.chance(1, 2) {
             store.write(&Durable::founding_record(owner().node))?;
         }
         if rng.chance(1, 4) {
             store.write(&WriteBatch { boot: Some(BootId::new(1)), ..WriteBatch::default() })?;
-            is_vacant = false;
+            counts_as_empty = false;
         }
     }
     if rng.chance(1, 3) {
         let name = *pick(rng, &["lock", "lost+found", "notes.txt", "checkpoint"]);
-        disk.create(name)?;
+        directory.create(name)?;
         if !matches!(name, "lock" | "lost+found") {
-            is_vacant = false;
+            counts_as_empty = false;
         }
     }
-    disk.settle();
-    Ok(is_vacant)
+    directory.settle();
+    Ok(counts_as_empty)
 }
 
 /// Returns a copy of a node's backup with this damage.
@@ -271,7 +272,7 @@ fn corrupted_copy(
     let damage_end = *pick(rng, &[HEADER_BYTES + CHUNK_HEADER_BYTES, file.len()]);
     let damage_offset = below(rng, damage_end);
     match corruption {
-        Corruption::Flipped => file[damage_offset] ^= 1 << rng.below(8),
+        Corruption::BitFlipped => file[damage_offset] ^= 1 << rng.below(8),
         Corruption::Truncated => file.truncate(damage_offset),
         Corruption::Intact | Corruption::ChunkMissing | Corruption::ChangesForged => {}
     }

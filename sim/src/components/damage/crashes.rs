@@ -6,7 +6,7 @@ use rivven_cluster::driver::{ReadOnly, Storage, StorageError};
 
 use super::history::{Appends, History};
 use super::layout;
-use super::offline::resume;
+use super::offline::open_store;
 use super::run::Run;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::folder::SimFolder;
@@ -18,7 +18,7 @@ const SEGMENTS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     /// The next operation of the generator.
-    Advance,
+    NextStep,
     Append {
         bytes: usize,
     },
@@ -28,14 +28,15 @@ enum Operation {
 
 /// Interrupts a drawn write, and then the maintenance of the next process.
 pub(super) fn check_double_crashes(run: &mut Run, disk: &SimFolder) {
-    if layout::file_names(disk, "log-").len() > SEGMENTS_MAX {
+    if layout::names_with_prefix(disk, "log-").len() > SEGMENTS_MAX {
         return;
     }
     let append = Operation::Append { bytes: 4096 << run.probe_rng.below(3) };
-    let write = *pick(&mut run.probe_rng, &[Operation::Advance, Operation::InstallSnapshot, append, append]);
+    let first_operation =
+        *pick(&mut run.probe_rng, &[Operation::NextStep, Operation::InstallSnapshot, append, append]);
     let mut history = run.history.clone();
-    history.life.take_saved();
-    crash_at_each_point(run, disk, &history, &[write, Operation::Compact])
+    history.model.take_saved();
+    crash_at_each_point(run, disk, &history, &[first_operation, Operation::Compact])
         .expect("a crash does not damage a store");
 }
 
@@ -52,10 +53,10 @@ fn crash_at_each_point(
     for crash_point in 0.. {
         let copy = disk.duplicate();
         let mut history = history.clone();
-        let mut store = resume(copy.attach())?;
+        let mut store = open_store(copy.attach())?;
         copy.settle();
         match *operation {
-            Operation::Advance => history.advance(&mut store)?,
+            Operation::NextStep => history.perform_next_step(&mut store)?,
             Operation::Append { bytes } => {
                 history.append(&mut store, Appends { count: 1, bytes_each: bytes })?
             }
@@ -70,7 +71,7 @@ fn crash_at_each_point(
         let cut = *pick(&mut run.probe_rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
         run.print_event(format_args!("{operation:?} on a copy ends after {crash_point} changes: {cut:?}"));
         copy.cut_after(crash_point, cut, &mut run.probe_rng);
-        history.check_start(&resume(ReadOnly(copy.attach()))?.recover()?);
+        history.check_recovered_state(&open_store(ReadOnly(copy.attach()))?.recover()?);
         crash_at_each_point(run, &copy, &history, later_operations)?;
     }
     Ok(())
@@ -78,12 +79,12 @@ fn crash_at_each_point(
 
 /// Checks that a store without one of its earlier segments is rejected, unless it no longer needs that segment.
 fn check_missing_segment(run: &Run, disk: &SimFolder, history: &History) {
-    for name in layout::file_names(disk, "log-").iter().rev().skip(1) {
+    for name in layout::names_with_prefix(disk, "log-").iter().rev().skip(1) {
         run.print_event(format_args!("a copy loses {name}"));
         let copy = disk.duplicate();
         layout::remove(&copy, name);
-        if let Ok(recovered) = resume(ReadOnly(copy)).and_then(|mut store| store.recover()) {
-            history.clone().check_start(&recovered);
+        if let Ok(recovered) = open_store(ReadOnly(copy)).and_then(|mut store| store.recover()) {
+            history.clone().check_recovered_state(&recovered);
         }
     }
 }

@@ -33,9 +33,9 @@ pub(super) struct Appends {
 #[derive(Clone)]
 pub(super) struct History {
     /// Generates the writes, and models the state that they lead to.
-    pub(super) life: Life,
+    pub(super) model: Life,
     /// The state before the last write, while a crash can undo that write.
-    pub(super) before_last_write: Option<Life>,
+    pub(super) model_before_last_write: Option<Life>,
     /// Every batch that was ever appended, as its leader wrote it.
     pub(super) appended_batches: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     /// Epoch of the next batch. It grows whenever offsets may be reused.
@@ -45,17 +45,17 @@ pub(super) struct History {
 impl History {
     pub(super) fn new(rng: Stream) -> History {
         History {
-            life: Life::of(rng),
-            before_last_write: None,
+            model: Life::of(rng),
+            model_before_last_write: None,
             appended_batches: SortedMap::new(),
             epoch: LeaderEpoch::new(1),
         }
     }
 
     /// Performs the next drawn operation.
-    pub(super) fn advance(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
-        match self.life.step() {
-            Step::Write(batch) => self.write(store, batch),
+    pub(super) fn perform_next_step(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
+        match self.model.step() {
+            Step::Write(write_batch) => self.write(store, write_batch),
             save @ Step::Save(_) => carry_out(store, &save),
         }
     }
@@ -64,11 +64,11 @@ impl History {
     pub(super) fn write(
         &mut self,
         store: &mut impl Storage,
-        mut batch: WriteBatch,
+        mut write_batch: WriteBatch,
     ) -> Result<(), StorageError> {
         // The generator also lowers high watermarks, which a node never does.
-        batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
-        for change in &mut batch.logs {
+        write_batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
+        for change in &mut write_batch.logs {
             if let What::Append(appended) = &mut change.what {
                 appended.epoch = self.epoch;
                 self.appended_batches
@@ -78,80 +78,86 @@ impl History {
                 self.epoch = self.epoch.next();
             }
         }
-        let step = Step::Write(batch);
-        self.before_last_write = Some(self.life.clone());
-        self.life.done(&step);
+        let step = Step::Write(write_batch);
+        self.model_before_last_write = Some(self.model.clone());
+        self.model.done(&step);
         carry_out(store, &step)
     }
 
     /// Appends batches to the quiet partition, in one write.
     pub(super) fn append(&mut self, store: &mut impl Storage, appends: Appends) -> Result<(), StorageError> {
         let Appends { count, bytes_each } = appends;
-        let end = self.life.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
-        let change = |number| {
-            let first = end.plus(number);
+        let log_end = self.model.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
+        let append_change = |number| {
+            let first_offset = log_end.plus(number);
             // The value repeats the offset, so that each batch is distinctive.
-            let value = first.value().to_le_bytes().repeat(bytes_each / size_of::<u64>()).into();
+            let value = first_offset.value().to_le_bytes().repeat(bytes_each / size_of::<u64>()).into();
             let records = records::encode(&[Record { key: None, value }]);
-            let batch =
-                Batch { first, epoch: self.epoch, count: 1, stamp: None, time: WallSeconds(1), records };
+            let batch = Batch {
+                first: first_offset,
+                epoch: self.epoch,
+                count: 1,
+                stamp: None,
+                time: WallSeconds(1),
+                records,
+            };
             Change { partition: QUIET_PARTITION, what: What::Append(batch) }
         };
-        let logs = (0..count).map(change).collect();
+        let logs = (0..count).map(append_change).collect();
         self.write(store, WriteBatch { logs, ..WriteBatch::default() })
     }
 
-    /// Installs a valid snapshot beyond all entries, with `bytes` of application state.
+    /// Installs a valid snapshot beyond all entries, with `state_bytes` of application state.
     pub(super) fn install_snapshot(
         &mut self,
         store: &mut impl Storage,
-        bytes: usize,
+        state_bytes: usize,
     ) -> Result<(), StorageError> {
-        self.life.take_saved();
-        let Durable { snapshot, hard_state, .. } = &self.life.durable;
+        self.model.take_saved();
+        let Durable { snapshot, hard_state, .. } = &self.model.durable;
         let previous_snapshot = snapshot.clone().expect("the node is a member");
-        let at = Position {
+        let position = Position {
             index: LogIndex::new(previous_snapshot.at.index.value() + 1000),
             term: hard_state.term,
         };
         let snapshot = Some(Snapshot {
-            at,
-            state: ClusterState::default().snapshot(&Bytes::from(vec![7; bytes])),
+            at: position,
+            state: ClusterState::default().snapshot(&Bytes::from(vec![7; state_bytes])),
             ..previous_snapshot
         });
-        let hard_state = Some(HardState { commit: at.index, ..*hard_state });
+        let hard_state = Some(HardState { commit: position.index, ..*hard_state });
         self.write(store, WriteBatch { snapshot, hard_state, ..WriteBatch::default() })
     }
 
     /// Checks what a start has found, and undoes the last write if a crash has lost it.
-    pub(super) fn check_start(&mut self, recovered: &Durable) {
-        if let Some(previous_state) = self.before_last_write.take()
-            && !self.matches(recovered)
+    pub(super) fn check_recovered_state(&mut self, recovered: &Durable) {
+        if let Some(previous_model) = self.model_before_last_write.take()
+            && !self.matches_model(recovered)
         {
-            self.life = previous_state;
+            self.model = previous_model;
             self.epoch = self.epoch.next();
         }
-        assert!(self.matches(recovered), "a start finds a state other than the one that was written");
+        assert!(self.matches_model(recovered), "a start finds a state other than the one that was written");
     }
 
-    fn matches(&self, recovered: &Durable) -> bool {
+    fn matches_model(&self, recovered: &Durable) -> bool {
         let without_partitions = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
-        without_partitions(recovered) == without_partitions(&self.life.durable)
-            && has_extents(recovered, &self.life.durable.logs)
+        without_partitions(recovered) == without_partitions(&self.model.durable)
+            && has_extents(recovered, &self.model.durable.logs)
     }
 
     /// Returns the batches that are not deleted.
     pub(super) fn live_batches(&self) -> Batches {
         let mut live_batches = Vec::new();
-        for (partition, log) in self.life.records.iter().filter(|(_, log)| log.start() < log.end()) {
+        for (partition, log) in self.model.records.iter().filter(|(_, log)| log.start() < log.end()) {
             live_batches.extend(log.batches().map(|entry| (partition, entry.batch(entry.records.clone()))));
         }
         live_batches
     }
 
     /// Returns the batches of a range as their leader wrote them, even if this node has truncated one in the middle.
-    pub(super) fn intact_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
-        let stored_batches = self.life.records.read(&Read { partition, from, until, bytes: usize::MAX });
+    pub(super) fn original_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
+        let stored_batches = self.model.records.read(&Read { partition, from, until, bytes: usize::MAX });
         stored_batches
             .iter()
             .map(|batch| self.appended_batches[&(partition, batch.epoch, batch.first)].clone())
@@ -161,22 +167,22 @@ impl History {
     /// Checks that each live batch was found or reported as lost, and that nothing else was found.
     pub(super) fn check_batches(&self, read_batches: &Batches) {
         let live_batches = self.live_batches();
-        let (gaps, intact_batches): (Vec<_>, Vec<_>) =
+        let (gaps, found_batches): (Vec<_>, Vec<_>) =
             read_batches.iter().partition(|(_, batch)| is_gap(batch));
         let is_lost = |(partition, batch): &(PartitionId, Batch)| {
             gaps.iter()
                 .any(|(id, gap)| id == partition && gap.first < batch.end() && batch.end() <= gap.end())
         };
-        let extents = |batches: &Batches| {
+        let describe = |batches: &Batches| {
             Vec::from_iter(batches.iter().map(|(id, batch)| {
                 format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len())
             }))
         };
         assert!(
-            live_batches.iter().filter(|batch| !is_lost(batch)).eq(intact_batches),
+            live_batches.iter().filter(|batch| !is_lost(batch)).eq(found_batches),
             "a full read returns {:?}, not {:?}",
-            extents(read_batches),
-            extents(&live_batches)
+            describe(read_batches),
+            describe(&live_batches)
         );
     }
 }

@@ -16,16 +16,16 @@ pub(super) const RECORD_ALIGNMENT: usize = 8;
 /// The segment's number and salt in its header.
 const NUMBER_AND_SALT: Range<usize> = 16..32;
 /// The part of a record's header that its checksums cover.
-const COVERED_FIELDS: Range<usize> = 8..20;
+const SERIAL_AND_PREVIOUS_CHECKSUM: Range<usize> = 8..20;
 /// The reversed polynomial of CRC-32C.
 const CASTAGNOLI: u32 = 0x82F6_3B78;
 
 // The checksums in the header of a record: that of the record, that of the previous record, and that of the header.
-const CHECKSUM: Range<usize> = 4..8;
+const RECORD_CHECKSUM: Range<usize> = 4..8;
 const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
 const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
 
-pub(super) fn file_names(disk: &SimFolder, prefix: &str) -> Vec<String> {
+pub(super) fn names_with_prefix(disk: &SimFolder, prefix: &str) -> Vec<String> {
     let mut names = disk.attach().list().expect("the directory is readable");
     names.retain(|name| name.starts_with(prefix));
     names
@@ -50,13 +50,13 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
     let mut offset = FIRST_RECORD_OFFSET;
     let mut previous_checksum = None;
     while let Some(header) = segment.get(offset..offset + RECORD_HEADER_BYTES) {
-        let length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
-        let end = offset + RECORD_HEADER_BYTES + length;
+        let body_length = to_usize(u32::from_le_bytes(*header.first_chunk().expect("a header has a length")));
+        let end = offset + RECORD_HEADER_BYTES + body_length;
         let breaks_chain = previous_checksum.is_some_and(|checksum| checksum != &header[PREVIOUS_CHECKSUM]);
-        if length == 0 || end > segment.len() || breaks_chain {
+        if body_length == 0 || end > segment.len() || breaks_chain {
             break;
         }
-        previous_checksum = Some(&header[CHECKSUM]);
+        previous_checksum = Some(&header[RECORD_CHECKSUM]);
         records.push(offset..end);
         offset = end.next_multiple_of(RECORD_ALIGNMENT);
     }
@@ -66,24 +66,28 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
 /// Rewrites an intact log as a release without seals would have written it.
 pub(super) fn remove_seals(disk: &SimFolder) {
     // A seal is encoded as the high watermark of partition `u32::MAX` of topic 0, so its encoding begins with these bytes.
-    let seal = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
+    let seal_prefix = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
     let mut previous_checksum = [0; 4];
-    for name in file_names(disk, "log-") {
+    for name in names_with_prefix(disk, "log-") {
         let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
         let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
         for record in record_ranges(&bytes) {
             let offset = to_u64(record.start).to_le_bytes();
             let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
-            if let Some(seal_offset) = body.windows(seal.len()).position(|window| window == seal) {
+            if let Some(seal_offset) =
+                body.windows(seal_prefix.len()).position(|window| window == seal_prefix)
+            {
                 // With topic 1 instead of 0, the change is no seal and has no effect.
                 body[seal_offset] = 1;
             }
             header[PREVIOUS_CHECKSUM].copy_from_slice(&previous_checksum);
-            let location = [&number_and_salt[..], &offset, &header[COVERED_FIELDS], &[0; 4]].concat();
-            previous_checksum = crc32c(&[&location[..], body].concat());
-            header[CHECKSUM].copy_from_slice(&previous_checksum);
-            let header_checksum =
-                crc32c(&[&location[..], &to_u64(body.len()).to_le_bytes(), &previous_checksum].concat());
+            let checksum_prefix =
+                [&number_and_salt[..], &offset, &header[SERIAL_AND_PREVIOUS_CHECKSUM], &[0; 4]].concat();
+            previous_checksum = crc32c(&[&checksum_prefix[..], body].concat());
+            header[RECORD_CHECKSUM].copy_from_slice(&previous_checksum);
+            let header_checksum = crc32c(
+                &[&checksum_prefix[..], &to_u64(body.len()).to_le_bytes(), &previous_checksum].concat(),
+            );
             header[HEADER_CHECKSUM].copy_from_slice(&header_checksum);
         }
         overwrite(disk, &name, 0, &bytes);

@@ -19,42 +19,42 @@ use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::below;
 
 /// The prefix of the names of a store that is not quarantined.
-pub(super) const NO_PREFIX: &str = "";
+pub(super) const NO_QUARANTINE_PREFIX: &str = "";
 /// The salt of any segment that is created here. Its value does not matter.
 const SALT: u64 = 0;
 
-pub(super) fn resume<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
+pub(super) fn open_store<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
     SegmentStorage::resume_sized(folder, &owner(), SALT, SEGMENT_BYTES, |_progress| {})
 }
 
 /// Runs a drawn tool on a copy of the directory.
-pub(super) fn inspect(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let copy = disk.duplicate();
     if run.rng.chance(1, 3) {
         layout::remove(&copy, "checkpoint");
     }
-    run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&copy, "")));
+    run.print_event(format_args!("an operator inspects {:?}", layout::names_with_prefix(&copy, "")));
     let result = match run.rng.below(5) {
-        0 => return salvage(run, &copy, faults, NO_PREFIX),
-        1 => return start_on_partial_copy(run, &copy),
-        2 => replay_fully(run, copy),
-        _ => verify(run, copy),
+        0 => return check_salvage(run, &copy, faults, NO_QUARANTINE_PREFIX),
+        1 => return check_partial_copy(run, &copy),
+        2 => check_full_replay(run, copy),
+        _ => check_verification(run, copy),
     };
     if let Err(error) = result {
-        faults.assert_explains(&error, Severity::Records);
+        faults.assert_explains(&error, Severity::FailsReads);
     }
 }
 
-fn replay_fully(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
+fn check_full_replay(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
     let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), SALT)?.recover()?;
-    assert!(recovered == run.history.life.durable, "a full replay finds another state");
+    assert!(recovered == run.history.model.durable, "a full replay finds another state");
     Ok(())
 }
 
-fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
-    let mut store = resume(ReadOnly(copy))?;
+fn check_verification(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
+    let mut store = open_store(ReadOnly(copy))?;
     let durable = store.recover()?;
-    run.history.check_start(&durable);
+    run.history.check_recovered_state(&durable);
     let read_batches = read_logs(&mut store, &durable.logs)?;
     run.history.check_batches(&read_batches);
     let surveyed_count: u64 = store.survey()?.sizes.values().map(|(batch_count, _)| batch_count).sum();
@@ -64,44 +64,44 @@ fn verify(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
 }
 
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
-fn start_on_partial_copy(run: &mut Run, copy: &SimFolder) {
-    let segment_names = layout::file_names(copy, "log-");
+fn check_partial_copy(run: &mut Run, copy: &SimFolder) {
+    let segment_names = layout::names_with_prefix(copy, "log-");
     for name in &segment_names[..=below(&mut run.rng, segment_names.len())] {
         layout::remove(copy, name);
     }
-    let snapshots = layout::file_names(copy, "snapshot-");
-    if snapshots.is_empty() {
+    let snapshot_names = layout::names_with_prefix(copy, "snapshot-");
+    if snapshot_names.is_empty() {
         return;
     }
-    if !layout::file_names(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
-        for name in snapshots {
+    if !layout::names_with_prefix(copy, "spare-").is_empty() && run.rng.chance(1, 4) {
+        for name in snapshot_names {
             layout::remove(copy, &name);
         }
     }
-    run.print_event(format_args!("only {:?} were copied", layout::file_names(copy, "")));
-    if let Ok(recovered) = resume(copy.attach()).and_then(|mut store| store.recover()) {
-        run.history.check_start(&recovered);
+    run.print_event(format_args!("only {:?} were copied", layout::names_with_prefix(copy, "")));
+    if let Ok(recovered) = open_store(copy.attach()).and_then(|mut store| store.recover()) {
+        run.history.check_recovered_state(&recovered);
     }
 }
 
 /// Checks that a salvage invents no batch, and that harmless damage costs it nothing.
-fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
-    let mut salvage = match Salvage::read(ReadOnly(disk.attach()), &owner(), prefix) {
+fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_prefix: &str) {
+    let mut salvage = match Salvage::read(ReadOnly(disk.attach()), &owner(), quarantine_prefix) {
         Ok(salvage) => salvage,
         Err(StorageError::Open { .. }) => {
-            for name in layout::file_names(disk, &format!("{prefix}log-")) {
-                let is_damaged = faults.worst_severity >= Severity::Sectors
-                    || faults.faults_by_file.contains_key(&name[prefix.len()..]);
+            for name in layout::names_with_prefix(disk, &format!("{quarantine_prefix}log-")) {
+                let is_damaged = faults.worst_severity >= Severity::OutlastsScrub
+                    || faults.faults_by_file.contains_key(&name[quarantine_prefix.len()..]);
                 let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
                 assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
             return;
         }
-        Err(error) => return faults.assert_explains(&error, Severity::Store),
+        Err(error) => return faults.assert_explains(&error, Severity::FailsStart),
     };
     let read_batches = match read_all(&mut salvage) {
         Ok(read_batches) => read_batches,
-        Err(error) => return faults.assert_explains(&error, Severity::Store),
+        Err(error) => return faults.assert_explains(&error, Severity::FailsStart),
     };
     for (partition, batch) in &read_batches {
         let original = &run.history.appended_batches[&(*partition, batch.epoch, batch.first)];
@@ -121,23 +121,27 @@ fn salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, prefix: &str) {
 }
 
 /// Checks that a rejected store never passes for a fresh or an older one, even if its quarantine is interrupted.
-pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
+pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     disk.settle();
     let is_interrupted = run.rng.chance(1, 3);
-    if is_interrupted && resume(disk.attach()).is_err_and(|error| !error.needs_correction()) {
+    if is_interrupted && open_store(disk.attach()).is_err_and(|error| !error.needs_correction()) {
         quarantine_store(&disk.attach()).expect("the directory is writable");
         disk.cut(Cut::Torn, &mut run.rng);
-        let was_begun = is_being_quarantined(&disk.attach());
+        let had_marker = is_being_quarantined(&disk.attach());
         let mut disk_faults = disk.disk_faults();
         disk_faults.fails_next_sync = true;
         disk.set_disk_faults(disk_faults);
         assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
-        assert_eq!(is_being_quarantined(&disk.attach()), was_begun, "a failed quarantine changes the marker");
+        assert_eq!(
+            is_being_quarantined(&disk.attach()),
+            had_marker,
+            "a failed quarantine changes the marker"
+        );
     }
     // The first quarantine prefixes the names with `damaged.1.`, and a second one would use `damaged.2.`.
     let segment_names =
-        [layout::file_names(disk, "log-"), layout::file_names(disk, "damaged.1.log-")].concat();
-    match open_or_quarantine(&disk.attach(), resume) {
+        [layout::names_with_prefix(disk, "log-"), layout::names_with_prefix(disk, "damaged.1.log-")].concat();
+    match open_or_quarantine(&disk.attach(), open_store) {
         Ok((_, recovered)) => {
             assert_eq!(recovered.standing, FormationState::Damaged, "a quarantine leaves no trace")
         }
@@ -148,20 +152,22 @@ pub(super) fn quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_whole = layout::file_names(disk, "damaged.1.log-").len() == segment_names.len()
-        && layout::file_names(disk, "damaged.2.").is_empty();
+    let is_whole = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_names.len()
+        && layout::names_with_prefix(disk, "damaged.2.").is_empty();
     assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
-    salvage(run, disk, faults, "damaged.1.");
+    check_salvage(run, disk, faults, "damaged.1.");
 }
 
 /// Backs up the store, or what a salvage finds in it, and restores the backup.
 pub(super) fn back_up(run: &mut Run, disk: &SimFolder, faults: &Faults) {
-    let result = if faults.worst_severity <= Severity::Records && run.rng.chance(1, 3) {
-        backups::back_up_and_restore(run, || Salvage::read(ReadOnly(disk.attach()), &owner(), NO_PREFIX))
+    let result = if faults.worst_severity <= Severity::FailsReads && run.rng.chance(1, 3) {
+        backups::back_up_and_restore(run, || {
+            Salvage::read(ReadOnly(disk.attach()), &owner(), NO_QUARANTINE_PREFIX)
+        })
     } else {
-        backups::back_up_and_restore(run, || resume(ReadOnly(disk.attach())))
+        backups::back_up_and_restore(run, || open_store(ReadOnly(disk.attach())))
     };
     if let Err(error) = result {
-        faults.assert_explains(&error, Severity::Store);
+        faults.assert_explains(&error, Severity::FailsStart);
     }
 }

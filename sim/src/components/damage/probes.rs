@@ -7,7 +7,7 @@ use rivven_cluster::partition::upkeep::Upkeep;
 use super::faults::{Faults, Severity};
 use super::history::read_all;
 use super::layout;
-use super::offline::{NO_PREFIX, resume};
+use super::offline::{NO_QUARANTINE_PREFIX, open_store};
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::owner;
@@ -20,31 +20,33 @@ pub(super) fn run_random_probe(run: &mut Run, disk: &SimFolder, faults: &Faults)
     }
     let copy = disk.duplicate();
     let result = match run.probe_rng.below(4) {
-        0 => end_at_gap(&copy),
-        1 => decay_under_salvage(run, &copy),
-        _ => scrub_failing_disk(run, &copy),
+        0 => check_log_ending_in_gap(&copy),
+        1 => check_corruption_during_salvage(run, &copy),
+        _ => check_scrub_on_failing_disk(run, &copy),
     };
     result.expect("the faults of a probe do not explain this error");
 }
 
 /// Checks that a log without the segments after a gap cannot start, but that those before it can be salvaged.
-fn end_at_gap(copy: &SimFolder) -> Result<(), StorageError> {
-    let names = layout::file_names(copy, "log-");
-    let Some(gap_position) = names.iter().position(|name| name.ends_with(".gap")) else { return Ok(()) };
-    for name in &names[gap_position + 1..] {
+fn check_log_ending_in_gap(copy: &SimFolder) -> Result<(), StorageError> {
+    let segment_names = layout::names_with_prefix(copy, "log-");
+    let Some(gap_position) = segment_names.iter().position(|name| name.ends_with(".gap")) else {
+        return Ok(());
+    };
+    for name in &segment_names[gap_position + 1..] {
         layout::remove(copy, name);
     }
-    assert!(resume(copy.attach()).is_err(), "a log that ends with a gap starts");
-    let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX);
+    assert!(open_store(copy.attach()).is_err(), "a log that ends with a gap starts");
+    let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX);
     assert_eq!(salvage.is_ok(), gap_position > 0, "a salvage misjudges the segments before a gap");
     Ok(())
 }
 
 /// Checks that a salvage returns no records that decay after it has listed them.
-fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
-    let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_PREFIX)?;
-    let names = layout::file_names(copy, "log-");
-    corrupt_record(run, copy, &names);
+fn check_corruption_during_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
+    let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX)?;
+    let segment_names = layout::names_with_prefix(copy, "log-");
+    corrupt_random_file(run, copy, &segment_names);
     match read_all(&mut salvage) {
         Ok(read_batches) => {
             assert!(read_batches == run.history.live_batches(), "a salvage returns damaged records")
@@ -56,25 +58,25 @@ fn decay_under_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageErr
 }
 
 /// Checks that a scrub reports a failed write, and that it keeps the intact batches on a full disk.
-fn scrub_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
-    let is_full = run.probe_rng.chance(1, 2);
-    if is_full {
-        for name in layout::file_names(copy, "spare-") {
+fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
+    let is_disk_full = run.probe_rng.chance(1, 2);
+    if is_disk_full {
+        for name in layout::names_with_prefix(copy, "spare-") {
             layout::remove(copy, &name);
         }
         copy.limit_free_space(Some(0));
     }
-    let mut store = resume(copy.attach())?;
+    let mut store = open_store(copy.attach())?;
     copy.settle();
-    let names = layout::file_names(copy, "log-");
-    corrupt_record(run, copy, &names);
-    corrupt_record(run, copy, &names[names.len() - 1..]);
+    let segment_names = layout::names_with_prefix(copy, "log-");
+    corrupt_random_file(run, copy, &segment_names);
+    corrupt_random_file(run, copy, &segment_names[segment_names.len() - 1..]);
     let mut disk_faults = copy.disk_faults();
-    disk_faults.fails_next_sync = !is_full;
+    disk_faults.fails_next_sync = !is_disk_full;
     copy.set_disk_faults(disk_faults);
     // A few more steps than there are segments complete a pass.
-    let result = scrub_and_write(&mut store, names.len() + 4);
-    assert!(is_full || result.is_err(), "a failed sync is not reported");
+    let result = scrub_and_write(&mut store, segment_names.len() + 4);
+    assert!(is_disk_full || result.is_err(), "a failed sync is not reported");
     if result.is_ok() {
         run.history.check_batches(&read_all(&mut store)?);
     }
@@ -89,7 +91,7 @@ fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), St
 }
 
 /// Overwrites the second half of a gap, or all but the header of a record, in one of these files.
-fn corrupt_record(run: &mut Run, copy: &SimFolder, names: &[String]) {
+fn corrupt_random_file(run: &mut Run, copy: &SimFolder, names: &[String]) {
     let name = pick(&mut run.probe_rng, names);
     let bytes = copy.content(name).unwrap_or_default();
     let records = layout::record_ranges(&bytes);

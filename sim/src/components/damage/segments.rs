@@ -42,11 +42,11 @@ struct Node<'a> {
 pub(super) fn simulate(run: &mut Run) {
     let lacks_seals = run.rng.chance(1, 5);
     // Without a seal, no checksum detects further damage to a write that has a damaged payload.
-    let candidates = if lacks_seals { &[Fault::Payload][..] } else { &Fault::ALL };
-    let kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, candidates)).collect();
+    let candidates = if lacks_seals { &[Fault::PayloadByte][..] } else { &Fault::ALL };
+    let enabled_kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, candidates)).collect();
     let segment_bytes =
         if run.rng.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
-    let faults = Faults { kinds, lacks_seals, ..Faults::default() };
+    let faults = Faults { enabled_kinds, lacks_seals, ..Faults::default() };
     let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
     node.write_initial_history().expect("the disk is intact");
     if segment_bytes == SEGMENT_BYTES {
@@ -54,7 +54,7 @@ pub(super) fn simulate(run: &mut Run) {
     }
     for process_number in 1..=PROCESS_COUNT {
         let Some(mut store) = node.start() else {
-            return offline::quarantine(node.run, &node.disk, &node.faults);
+            return offline::check_quarantine(node.run, &node.disk, &node.faults);
         };
         let result = if process_number < PROCESS_COUNT {
             node.run_operations(&mut store)
@@ -65,7 +65,7 @@ pub(super) fn simulate(run: &mut Run) {
         if let Err(error) = result
             && !node.disk.has_run_out_of_space()
         {
-            node.faults.assert_explains(&error, Severity::Files);
+            node.faults.assert_explains(&error, Severity::FailsAnything);
         }
         let cut = *pick(&mut node.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
         node.disk.cut(cut, &mut node.run.rng);
@@ -86,7 +86,7 @@ impl Node<'_> {
         let mut store = self.resume(self.disk.attach())?;
         let step_count = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
         for _ in 0..step_count {
-            self.run.history.advance(&mut store)?;
+            self.run.history.perform_next_step(&mut store)?;
             if self.run.rng.chance(1, 5) {
                 self.run.history.append(&mut store, Appends { count: 2, bytes_each: 600 })?;
             }
@@ -109,19 +109,20 @@ impl Node<'_> {
     /// Makes the last operation durable, so that no crash can undo it.
     fn make_durable(&mut self) {
         self.disk.settle();
-        self.run.history.before_last_write = None;
+        self.run.history.model_before_last_write = None;
     }
 
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
-        self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk, "")));
+        self.run
+            .print_event(format_args!("a process starts on {:?}", layout::names_with_prefix(&self.disk, "")));
         self.disk.limit_free_space(None);
         self.disk.clear_out_of_space();
-        let verifies_at_start = !layout::file_names(&self.disk, "verify-").is_empty();
+        let verifies_at_start = !layout::names_with_prefix(&self.disk, "verify-").is_empty();
         let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
         let open_result = self.resume(self.disk.attach());
         assert_eq!(open_result.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
-        let severity = if verifies_at_start { Severity::Records } else { Severity::Store };
+        let severity = if verifies_at_start { Severity::FailsReads } else { Severity::FailsStart };
         let mut store = match open_result {
             Ok(store) => store,
             Err(error) => {
@@ -130,10 +131,10 @@ impl Node<'_> {
             }
         };
         let recovered = store.recover().expect("the store is open");
-        self.run.history.check_start(&recovered);
+        self.run.history.check_recovered_state(&recovered);
         self.make_durable();
         // The new process knows nothing of a snapshot that the previous one saved without using it.
-        self.run.history.life.take_saved();
+        self.run.history.model.take_saved();
         self.run.marks.add(Mark::StartedWithDamage, recovered.logs.damage().is_some().into());
         Some(store)
     }
@@ -149,7 +150,7 @@ impl Node<'_> {
         }
         for _ in 0..self.run.rng.below(40) {
             self.make_durable();
-            let segments_before = layout::file_names(&self.disk, "log-");
+            let segments_before = layout::names_with_prefix(&self.disk, "log-");
             match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
                 5..17 => {
@@ -157,7 +158,7 @@ impl Node<'_> {
                 }
                 17..20 => self.read(store),
                 20 | 21 => self.offer_any_batch(store)?,
-                22 | 23 => offline::inspect(self.run, &self.disk, &self.faults),
+                22 | 23 => offline::run_random_tool(self.run, &self.disk, &self.faults),
                 24 => self.fill_disk(),
                 25 => self.heal(store)?,
                 26 => self.scrub_unreadable_disk(store),
@@ -167,10 +168,10 @@ impl Node<'_> {
                     let bytes_each = 64 << self.run.rng.below(8);
                     self.run.history.append(store, Appends { count: 1, bytes_each })?;
                 }
-                _ => self.run.history.advance(store)?,
+                _ => self.run.history.perform_next_step(store)?,
             }
             // Sometimes the process crashes right after it has added or removed a segment.
-            if segments_before != layout::file_names(&self.disk, "log-") && self.run.rng.chance(1, 8) {
+            if segments_before != layout::names_with_prefix(&self.disk, "log-") && self.run.rng.chance(1, 8) {
                 return Ok(());
             }
         }
@@ -178,7 +179,7 @@ impl Node<'_> {
     }
 
     fn newest_segment(&self) -> String {
-        layout::file_names(&self.disk, "log-").pop().expect("a log has a segment")
+        layout::names_with_prefix(&self.disk, "log-").pop().expect("a log has a segment")
     }
 
     fn fill_disk(&mut self) {
@@ -200,14 +201,14 @@ impl Node<'_> {
             .take_while(|(byte_before, byte_after)| byte_before == byte_after)
             .count();
         let last_write_offset = unchanged_bytes - unchanged_bytes % layout::RECORD_ALIGNMENT;
-        self.faults.inflict(self.run, &self.disk, &name, last_write_offset);
+        self.faults.inject(self.run, &self.disk, &name, last_write_offset);
         Ok(())
     }
 
     fn read(&mut self, store: &mut Store) {
         for _ in 0..8 {
-            if let Err(error) = self.run.history.life.try_records(store) {
-                self.faults.assert_explains(&error, Severity::Records);
+            if let Err(error) = self.run.history.model.try_records(store) {
+                self.faults.assert_explains(&error, Severity::FailsReads);
             }
         }
     }
@@ -242,11 +243,11 @@ impl Node<'_> {
         };
         self.run.print_event(format_args!("{report:?}"));
         assert!(
-            report.damaged.is_empty() || self.faults.worst_severity >= Severity::Records,
+            report.damaged.is_empty() || self.faults.worst_severity >= Severity::FailsReads,
             "the scrub invents damage"
         );
         for (partition, offsets) in report.damaged {
-            let mut batches = self.run.history.intact_batches(partition, offsets.start, offsets.end);
+            let mut batches = self.run.history.original_batches(partition, offsets.start, offsets.end);
             if repairs == Repairs::RandomHalf {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
@@ -254,8 +255,11 @@ impl Node<'_> {
             self.run.print_event(format_args!("{offsets:?} of {partition}: {result:?}"));
         }
         if report.is_snapshot_damaged {
-            assert!(self.faults.worst_severity >= Severity::Store, "the scrub rejects an intact snapshot");
-            let life = &mut self.run.history.life;
+            assert!(
+                self.faults.worst_severity >= Severity::FailsStart,
+                "the scrub rejects an intact snapshot"
+            );
+            let life = &mut self.run.history.model;
             life.take_saved();
             store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
@@ -268,7 +272,7 @@ impl Node<'_> {
 
     /// Checks that the scrub does not take a transient failure of the whole disk for damage.
     fn scrub_unreadable_disk(&mut self, store: &mut Store) {
-        if self.faults.worst_severity > Severity::Records {
+        if self.faults.worst_severity > Severity::FailsReads {
             return;
         }
         let original_faults = self.disk.disk_faults();
@@ -300,12 +304,12 @@ impl Node<'_> {
             while store.tidy()? {}
             self.make_durable();
         }
-        self.run.history.life.check_records(store);
-        if self.faults.worst_severity <= Severity::Store {
-            self.run.marks.add(Mark::Healed, (self.faults.worst_severity == Severity::Store).into());
+        self.run.history.model.check_records(store);
+        if self.faults.worst_severity <= Severity::FailsStart {
+            self.run.marks.add(Mark::Healed, (self.faults.worst_severity == Severity::FailsStart).into());
             self.faults.worst_severity = Severity::Harmless;
         }
-        offline::inspect(self.run, &self.disk, &self.faults);
+        offline::run_random_tool(self.run, &self.disk, &self.faults);
         probes::run_random_probe(self.run, &self.disk, &self.faults);
         Ok(())
     }

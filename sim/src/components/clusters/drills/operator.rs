@@ -5,16 +5,16 @@ use rivven_cluster::node::{Caller, Lineage, Reply, Request, Storage as _};
 use rivven_cluster::raft::Step;
 
 use super::marks::Mark;
-use super::site::{HOSTS, Site};
+use super::site::{HOST_COUNT, Site};
 use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
-use crate::components::clusters::host::{Installation, Succession, address};
+use crate::components::clusters::host::{Installation, RecoveryCommand, address};
 
-const STEPS: usize = 12;
+const STEP_COUNT: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
-const CONTACT_MILLIS: u64 = 1000;
+const CONTACT_TIMEOUT_MILLIS: u64 = 1000;
 /// Time within which a superseded node halts after it has contacted its successor.
-const HALT_MILLIS: u64 = 7000;
+const HALT_TIMEOUT_MILLIS: u64 = 7000;
 /// Downtime of a member after which its recovered copy could pass for its successor.
 const LONG_DOWNTIME_MILLIS: u64 = 4000;
 
@@ -30,9 +30,9 @@ enum Action {
     /// A member is cut off from the others, but not from the test systems.
     Isolate,
     /// A test system starts from a backup of production.
-    Drill,
+    StartTestSystem,
     /// A new node joins a test system.
-    JoinDrill,
+    JoinTestSystem,
     /// A test system uses the host of a member that is down.
     BorrowHost,
     /// Production loses all members but one.
@@ -47,8 +47,8 @@ const ACTIONS: [(Action, usize); 10] = [
     (Action::Restart, 4),
     (Action::RestartAll, 2),
     (Action::Isolate, 2),
-    (Action::Drill, 4),
-    (Action::JoinDrill, 3),
+    (Action::StartTestSystem, 4),
+    (Action::JoinTestSystem, 3),
     (Action::BorrowHost, 1),
     (Action::Disaster, 1),
 ];
@@ -67,45 +67,45 @@ pub(super) fn operate(site: &mut Site) {
         ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
     let mut operator = Operator { site, backups: Vec::new(), highest_node_id: 0 };
     operator.bootstrap();
-    for _ in 0..STEPS {
+    for _ in 0..STEP_COUNT {
         let action = operator.site.fleet.pick(&actions);
-        operator.act(action);
+        operator.perform(action);
         let delay_millis = operator.site.fleet.pick(&[0, 1000, 4000, 4000, 8000]);
         operator.site.run_for_millis(delay_millis);
-        operator.site.check_service();
-        if operator.site.takeover.has_takeover {
+        operator.site.check_availability();
+        if operator.site.takeover_model.has_takeover {
             operator.resume_production();
         }
     }
 }
 
 impl Operator<'_> {
-    fn act(&mut self, action: Action) {
+    fn perform(&mut self, action: Action) {
         let member = self.random_member();
-        self.site.fleet.print_event(self.site.members[&member], format_args!("{action:?}"));
+        self.site.fleet.print_event(self.site.member_hosts[&member], format_args!("{action:?}"));
         match action {
             Action::BackUp => self.back_up(),
-            Action::Replace => self.replace(member),
+            Action::Replace => self.replace_member(member),
             Action::Move => {
                 let host = self.vacate_random_host();
                 self.site.stop_member(member);
-                self.start(member, host);
+                self.start_member_on(member, host);
             }
             Action::Restart => self.restart(&[member]),
             Action::RestartAll => self.restart(&self.member_ids()),
             Action::Isolate => self.isolate(member),
-            Action::Drill => {
+            Action::StartTestSystem => {
                 let host = self.vacate_random_host();
-                self.start_drill(host);
+                self.start_test_system(host);
             }
-            Action::JoinDrill => self.join_drill(),
+            Action::JoinTestSystem => self.join_test_system(),
             Action::BorrowHost => self.borrow_host(member),
             Action::Disaster => self.recover_from_disaster(member),
         }
     }
 
     fn member_ids(&self) -> Vec<NodeId> {
-        self.site.members.keys().copied().collect()
+        self.site.member_hosts.keys().copied().collect()
     }
 
     fn random_member(&mut self) -> NodeId {
@@ -116,12 +116,12 @@ impl Operator<'_> {
     /// Returns a host without a member, and stops any test system on it. The host is often *retired*: production has used it before.
     fn vacate_random_host(&mut self) -> u64 {
         let site = &mut *self.site;
-        let mut candidates: Vec<u64> = (1..=HOSTS).filter(|host| !site.has_member_on(*host)).collect();
+        let mut candidates: Vec<u64> = (1..=HOST_COUNT).filter(|host| !site.has_member_on(*host)).collect();
         let is_idle = |host: &u64| !site.fleet.is_running(*host);
         let retired_hosts: Vec<u64> = candidates
             .iter()
             .copied()
-            .filter(|host| site.used_hosts.contains(host) && is_idle(host))
+            .filter(|host| site.hosts_used_by_production.contains(host) && is_idle(host))
             .collect();
         if !retired_hosts.is_empty() && site.fleet.rng.chance(2, 3) {
             candidates = retired_hosts;
@@ -142,7 +142,7 @@ impl Operator<'_> {
             let expected_lineage = None;
             self.site.start_member(
                 host,
-                self.site.new_node(node_id(host), host, &initial_hosts, expected_lineage),
+                self.site.new_installation(node_id(host), host, &initial_hosts, expected_lineage),
             );
         }
         self.site.wait_for("it has a lineage", |site| {
@@ -150,9 +150,9 @@ impl Operator<'_> {
             site.production_lineage.is_some()
         });
         for host in initial_voter_count + 1..=member_count {
-            self.join(host);
+            self.add_member(host);
         }
-        self.site.check_service();
+        self.site.check_availability();
         self.back_up();
     }
 
@@ -161,19 +161,19 @@ impl Operator<'_> {
         self.backups.push(self.site.installation_of(member));
     }
 
-    fn join(&mut self, host: u64) {
+    fn add_member(&mut self, host: u64) {
         self.highest_node_id += 1;
         let site = &mut *self.site;
-        let peers: Vec<u64> = site.members.values().copied().collect();
+        let peer_hosts: Vec<u64> = site.member_hosts.values().copied().collect();
         site.start_member(
             host,
-            site.new_node(node_id(self.highest_node_id), host, &peers, site.production_lineage),
+            site.new_installation(node_id(self.highest_node_id), host, &peer_hosts, site.production_lineage),
         );
-        site.check_service();
+        site.check_availability();
     }
 
     /// Starts a stopped member on a host.
-    fn start(&mut self, member: NodeId, host: u64) {
+    fn start_member_on(&mut self, member: NodeId, host: u64) {
         let mut installation = self.site.installation_of(member);
         installation.config.address = address(host);
         self.site.start_member(host, installation);
@@ -187,11 +187,11 @@ impl Operator<'_> {
         self.site.run_for_millis(downtime_millis);
         for member in members {
             if downtime_millis > LONG_DOWNTIME_MILLIS
-                && self.site.takeover.has_known_copy(&self.site.fleet, *member)
+                && self.site.takeover_model.has_recognized_copy_of(&self.site.fleet, *member)
             {
                 self.site.marks.add(Mark::CopyOutlivedMember, 1);
             }
-            self.start(*member, self.site.members[member]);
+            self.start_member_on(*member, self.site.member_hosts[member]);
             let delay_millis = self.site.fleet.pick(&[0, 0, 1000, 5000]);
             self.site.run_for_millis(delay_millis);
         }
@@ -201,100 +201,101 @@ impl Operator<'_> {
         let site = &mut *self.site;
         // All other members form one side of the partition, so the test systems are on the side of this member.
         site.fleet.isolated_hosts =
-            site.members.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
+            site.member_hosts.iter().filter(|(node, _)| **node != member).map(|(_, host)| *host).collect();
         let duration_millis = site.fleet.pick(&[2000, 3600, 6000]);
         site.run_for_millis(duration_millis);
         site.fleet.isolated_hosts.clear();
     }
 
     /// Adds a member and removes one. A third member may miss the removal, and return when a test system has the retired host.
-    fn replace(&mut self, member: NodeId) {
+    fn replace_member(&mut self, member: NodeId) {
         let host = self.vacate_random_host();
-        self.join(host);
-        if self.site.takeover.has_takeover {
+        self.add_member(host);
+        if self.site.takeover_model.has_takeover {
             self.resume_production();
         }
         let other_member = self.random_member();
         let misses_removal = other_member != member
             && self.site.fleet.rng.chance(1, 3)
-            && !self.site.takeover.has_copy_of(&self.site.fleet, other_member);
+            && !self.site.takeover_model.has_copy_of(&self.site.fleet, other_member);
         if misses_removal {
             self.site.stop_member(other_member);
         }
-        let retired_host = self.site.members[&member];
-        self.remove(member);
+        let retired_host = self.site.member_hosts[&member];
+        self.remove_member(member);
         if misses_removal {
-            self.start_drill(retired_host);
-            self.start(other_member, self.site.members[&other_member]);
+            self.start_test_system(retired_host);
+            self.start_member_on(other_member, self.site.member_hosts[&other_member]);
         }
     }
 
-    fn remove(&mut self, member: NodeId) {
+    fn remove_member(&mut self, member: NodeId) {
         let site = &mut *self.site;
-        let host = site.members[&member];
+        let host = site.member_hosts[&member];
         // The member halts when it learns of its removal, and may lead until then.
-        site.stopped_members.insert(member);
+        site.members_expected_down.insert(member);
         let is_removed =
             |site: &Site, host: u64| site.fleet.node(host).cluster_state().directory().find(member).is_none();
         site.wait_for("it removes a member", |site| {
-            let serving_hosts = site.serving_hosts();
-            let leaders = site.fleet.processes.leaders();
-            if let Some(leader) =
-                leaders.into_iter().find(|leader| *leader == host || serving_hosts.contains(leader))
+            let active_member_hosts = site.active_member_hosts();
+            let leader_hosts = site.fleet.processes.leaders();
+            if let Some(leader_host) = leader_hosts
+                .into_iter()
+                .find(|leader_host| *leader_host == host || active_member_hosts.contains(leader_host))
             {
                 site.fleet.send_request(
-                    leader,
+                    leader_host,
                     Caller::Operator,
                     Request::ChangeMembers(vec![Step::Remove(member)]),
                 );
             }
-            serving_hosts.into_iter().all(|host| is_removed(site, host))
+            active_member_hosts.into_iter().all(|host| is_removed(site, host))
         });
         site.stop_member(member);
-        site.members.remove(&member);
+        site.member_hosts.remove(&member);
     }
 
     /// Starts a test system from a backup.
-    fn start_drill(&mut self, host: u64) {
+    fn start_test_system(&mut self, host: u64) {
         let fleet = &mut self.site.fleet;
         let mut installation = fleet.pick(&self.backups);
-        let succession = fleet.pick(&[Succession::Recover, Succession::Restore]);
+        let recovery_command = fleet.pick(&[RecoveryCommand::Recover, RecoveryCommand::Restore]);
         let is_independent = fleet.rng.chance(1, 3);
         installation.config.address = address(host);
-        fleet.begin_generation(&mut installation, succession, is_independent);
+        fleet.begin_generation(&mut installation, recovery_command, is_independent);
         fleet.install(host, installation);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
-        let is_recovered = succession == Succession::Recover;
-        self.site.takeover.add_test_system(lineage, is_recovered);
+        let is_recovered = recovery_command == RecoveryCommand::Recover;
+        self.site.takeover_model.add_test_system(lineage, is_recovered);
         self.site.marks.add(Mark::Independent, is_independent.into());
-        self.site.marks.add(Mark::RetiredHost, self.site.used_hosts.contains(&host).into());
+        self.site.marks.add(Mark::RetiredHost, self.site.hosts_used_by_production.contains(&host).into());
     }
 
     /// Adds a node to a test system. Its ID may be that of a member of production.
-    fn join_drill(&mut self) {
+    fn join_test_system(&mut self) {
         let host = self.vacate_random_host();
         let site = &mut *self.site;
-        let mut leaders = site.fleet.processes.leaders();
-        leaders.retain(|leader| site.fleet.node(*leader).lineage() != site.production_lineage);
-        if leaders.is_empty() {
-            return self.start_drill(host);
+        let mut leader_hosts = site.fleet.processes.leaders();
+        leader_hosts.retain(|leader_host| site.fleet.node(*leader_host).lineage() != site.production_lineage);
+        if leader_hosts.is_empty() {
+            return self.start_test_system(host);
         }
-        let leader = site.fleet.pick(&leaders);
-        let node = site.fleet.node(leader);
-        let is_unused = |id: &NodeId| node.membership().is_some_and(|members| !members.has_known(*id));
+        let leader_host = site.fleet.pick(&leader_hosts);
+        let node = site.fleet.node(leader_host);
+        let is_unused = |id: &NodeId| node.membership().is_some_and(|membership| !membership.has_known(*id));
         let id = (1..=u64::MAX).map(node_id).find(is_unused).expect("few IDs are used");
-        let joiner = site.new_node(id, host, &[leader], node.lineage());
+        let joiner = site.new_installation(id, host, &[leader_host], node.lineage());
         site.fleet.install(host, joiner);
         site.marks.add(Mark::DrillJoined, 1);
-        site.marks.add(Mark::RetiredHost, site.used_hosts.contains(&host).into());
+        site.marks.add(Mark::RetiredHost, site.hosts_used_by_production.contains(&host).into());
     }
 
     fn borrow_host(&mut self, member: NodeId) {
-        let host = self.site.members[&member];
+        let host = self.site.member_hosts[&member];
         self.site.stop_member(member);
         let installation = self.site.fleet.installations[&host].clone();
-        self.start_drill(host);
-        self.site.run_for_millis(HALT_MILLIS);
+        self.start_test_system(host);
+        self.site.run_for_millis(HALT_TIMEOUT_MILLIS);
         self.site.start_member(host, installation);
     }
 
@@ -307,53 +308,57 @@ impl Operator<'_> {
             }
         }
         // Members that have already seen the takeover still halt, and make the others halt.
-        site.run_for_millis(HALT_MILLIS);
-        let mut has_resumed = false;
-        for (member, host) in site.members.clone() {
+        site.run_for_millis(HALT_TIMEOUT_MILLIS);
+        let mut has_undone_halt = false;
+        for (member, host) in site.member_hosts.clone() {
             site.stop_member(member);
             let was_superseded =
                 undo_halt(site.fleet.installations.get_mut(&host).expect("a member has a host"));
-            has_resumed |= was_superseded;
+            has_undone_halt |= was_superseded;
         }
         for member in self.member_ids() {
-            self.start(member, self.site.members[&member]);
+            self.start_member_on(member, self.site.member_hosts[&member]);
         }
-        self.site.marks.add(Mark::Displaced, has_resumed.into());
-        self.site.takeover = TakeoverModel::default();
-        self.site.check_service();
-        self.site.marks.add(Mark::ResumedProduction, has_resumed.into());
+        self.site.marks.add(Mark::Displaced, has_undone_halt.into());
+        self.site.takeover_model = TakeoverModel::default();
+        self.site.check_availability();
+        self.site.marks.add(Mark::ResumedProduction, has_undone_halt.into());
     }
 
     /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
     fn recover_from_disaster(&mut self, survivor: NodeId) {
-        let member_count = self.site.members.len();
+        let member_count = self.site.member_hosts.len();
         // Right after a move, the others do not know the member's new address, so they need not dial or trust it.
-        let can_reconnect = self.site.are_addresses_listed();
+        let can_reconnect = self.site.are_directories_current();
         for member in self.member_ids() {
             self.site.stop_member(member);
         }
-        let succession =
-            self.site.fleet.pick(&[Succession::Recover, Succession::Recover, Succession::Restore]);
+        let recovery_command = self.site.fleet.pick(&[
+            RecoveryCommand::Recover,
+            RecoveryCommand::Recover,
+            RecoveryCommand::Restore,
+        ]);
         let mut installation = self.site.installation_of(survivor);
-        let moves_to_new_host = succession == Succession::Recover && self.site.fleet.rng.chance(1, 2);
+        let moves_to_new_host =
+            recovery_command == RecoveryCommand::Recover && self.site.fleet.rng.chance(1, 2);
         // The new generation takes the host of the displaced member, unless it moves. A backup can be restored on the host of any
         // member. If that is not the survivor, the survivor's original node returns among the lost nodes.
-        let displaced_member =
-            if succession == Succession::Restore { self.random_member() } else { survivor };
+        let host_donor =
+            if recovery_command == RecoveryCommand::Restore { self.random_member() } else { survivor };
         let host =
-            if moves_to_new_host { self.vacate_random_host() } else { self.site.members[&displaced_member] };
+            if moves_to_new_host { self.vacate_random_host() } else { self.site.member_hosts[&host_donor] };
         installation.config.address = address(host);
         let mut lost_nodes = Vec::new();
-        for member in self.member_ids().into_iter().filter(|member| *member != displaced_member) {
+        for member in self.member_ids().into_iter().filter(|member| *member != host_donor) {
             let mut lost_installation = self.site.installation_of(member);
             // A lost node may move only if the survivor keeps its address. If both moved, they could not find each other.
-            let survivor_keeps_address = !moves_to_new_host && displaced_member == survivor;
+            let survivor_keeps_address = !moves_to_new_host && host_donor == survivor;
             if survivor_keeps_address && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
                 lost_installation.config.address = address(new_host);
-                self.site.members.insert(member, new_host);
+                self.site.member_hosts.insert(member, new_host);
             }
-            lost_nodes.push((self.site.members[&member], lost_installation));
+            lost_nodes.push((self.site.member_hosts[&member], lost_installation));
         }
         let site = &mut *self.site;
         // The test systems descend from the lost cluster. The wait makes the new generation later than theirs.
@@ -362,18 +367,18 @@ impl Operator<'_> {
         }
         site.run_for_millis(1000);
         let is_independent = false;
-        site.fleet.begin_generation(&mut installation, succession, is_independent);
+        site.fleet.begin_generation(&mut installation, recovery_command, is_independent);
         let lost_lineage = site.production_lineage.take().expect("production has a lineage");
-        site.members.clear();
-        site.takeover = TakeoverModel::default();
+        site.member_hosts.clear();
+        site.takeover_model = TakeoverModel::default();
         site.start_member(host, installation);
         site.production_lineage = site.fleet.node(host).lineage();
         if can_reconnect {
             self.restart_lost_nodes(lost_lineage, lost_nodes);
         }
-        while self.site.members.len() < member_count {
+        while self.site.member_hosts.len() < member_count {
             let host = self.vacate_random_host();
-            self.join(host);
+            self.add_member(host);
         }
         self.backups.clear();
         self.back_up();
@@ -386,31 +391,35 @@ impl Operator<'_> {
         let site = &mut *self.site;
         let round_count = site.fleet.pick(&[1, 2]);
         for round in 0..round_count {
-            let is_resumed = round > 0;
+            let is_second_round = round > 0;
             for (host, mut installation) in lost_nodes.clone() {
                 let had_halted = undo_halt(&mut installation);
-                assert_eq!(had_halted, is_resumed, "the disk of host {host} records why it has halted");
+                assert_eq!(had_halted, is_second_round, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, installation);
             }
-            site.run_for_millis(CONTACT_MILLIS);
+            site.run_for_millis(CONTACT_TIMEOUT_MILLIS);
             let mut request_ids = Vec::new();
             // Each lost node that still runs gets one command per second.
-            for _ in 0..HALT_MILLIS / 1000 {
+            for _ in 0..HALT_TIMEOUT_MILLIS / 1000 {
                 request_ids.extend(
-                    site.fleet.hosts_of(lost_lineage).into_iter().map(|host| site.fleet.propose(host)),
+                    site.fleet
+                        .hosts_with_lineage(lost_lineage)
+                        .into_iter()
+                        .map(|host| site.fleet.propose(host)),
                 );
                 site.run_for_millis(1000);
             }
-            let is_done = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
+            let is_acknowledged = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
             assert!(
-                !request_ids.iter().any(is_done),
+                !request_ids.iter().any(is_acknowledged),
                 "lost nodes have acknowledged a command beside their successor"
             );
             assert!(
-                site.fleet.hosts_of(lost_lineage).is_empty(),
+                site.fleet.hosts_with_lineage(lost_lineage).is_empty(),
                 "lost nodes still run beside their successor"
             );
-            site.marks.add(if is_resumed { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
+            site.marks
+                .add(if is_second_round { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
             for (host, installation) in &mut lost_nodes {
                 *installation = site.fleet.installations[host].clone();
             }

@@ -17,33 +17,33 @@ use crate::components::clusters::host::{Installation, address};
 use crate::components::clusters::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
-pub(super) const HOSTS: u64 = 10;
+pub(super) const HOST_COUNT: u64 = 10;
 /// Lowest feature level at which production records in its log that a test system is only a copy.
 const COPIES_RECORDED_LEVEL: u16 = 7;
 /// Interval at which the members of production are checked, in milliseconds.
 const CHECK_INTERVAL_MILLIS: u64 = 200;
 /// Time in which a sound cluster serves again after a step of its operator, in milliseconds.
-const RECOVERY_TIMEOUT_MILLIS: u64 = 12_000;
+const WAIT_TIMEOUT_MILLIS: u64 = 12_000;
 
 pub(super) struct Site {
     pub(super) fleet: Fleet,
     pub(super) marks: MarkCounts,
-    pub(super) takeover: TakeoverModel,
+    pub(super) takeover_model: TakeoverModel,
     /// The lineage of production, once it has one.
     pub(super) production_lineage: Option<Lineage>,
     /// The host of each member of production.
-    pub(super) members: SortedMap<NodeId, u64>,
+    pub(super) member_hosts: SortedMap<NodeId, u64>,
     /// Members that the operator has stopped, or is about to remove.
-    pub(super) stopped_members: BTreeSet<NodeId>,
+    pub(super) members_expected_down: BTreeSet<NodeId>,
     /// Hosts that production has used.
-    pub(super) used_hosts: BTreeSet<u64>,
+    pub(super) hosts_used_by_production: BTreeSet<u64>,
     /// The installation from which each new node is derived.
     template: Installation,
 }
 
 impl Site {
     pub(super) fn new(mut fleet: Fleet) -> Site {
-        fleet.dns = (1..=HOSTS).map(|host| (address(host), host)).collect();
+        fleet.dns = (1..=HOST_COUNT).map(|host| (address(host), host)).collect();
         let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
         config.timing.heartbeat_interval = Duration::from_millis(160);
         config.limits.founding_delay = Duration::from_millis(400);
@@ -56,17 +56,17 @@ impl Site {
         Site {
             fleet,
             marks: MarkCounts::default(),
-            takeover: TakeoverModel::default(),
+            takeover_model: TakeoverModel::default(),
             production_lineage: None,
-            members: SortedMap::new(),
-            stopped_members: BTreeSet::new(),
-            used_hosts: BTreeSet::new(),
+            member_hosts: SortedMap::new(),
+            members_expected_down: BTreeSet::new(),
+            hosts_used_by_production: BTreeSet::new(),
             template: Installation { config, binary, disk: MemoryStorage::default(), expected_lineage: None },
         }
     }
 
     /// Returns a new node, as `join` sets it up: it has the addresses of the members, and their lineage.
-    pub(super) fn new_node(
+    pub(super) fn new_installation(
         &self,
         id: NodeId,
         host: u64,
@@ -79,52 +79,54 @@ impl Site {
     }
 
     pub(super) fn start_member(&mut self, host: u64, installation: Installation) {
-        self.members.insert(installation.config.id, host);
-        self.stopped_members.remove(&installation.config.id);
-        self.used_hosts.insert(host);
+        self.member_hosts.insert(installation.config.id, host);
+        self.members_expected_down.remove(&installation.config.id);
+        self.hosts_used_by_production.insert(host);
         self.fleet.install(host, installation);
     }
 
     pub(super) fn stop_member(&mut self, member: NodeId) {
-        self.stopped_members.insert(member);
-        self.fleet.stop(self.members[&member]);
+        self.members_expected_down.insert(member);
+        self.fleet.stop(self.member_hosts[&member]);
         if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
-            self.takeover.forget_except(member);
+            self.takeover_model.reset_coexistence_except(member);
         }
     }
 
     pub(super) fn has_member_on(&self, host: u64) -> bool {
-        self.members.values().any(|member_host| *member_host == host)
+        self.member_hosts.values().any(|member_host| *member_host == host)
     }
 
     /// Returns a copy of the configuration, the binary and the disk of a member.
     pub(super) fn installation_of(&self, member: NodeId) -> Installation {
-        self.fleet.installations[&self.members[&member]].clone()
+        self.fleet.installations[&self.member_hosts[&member]].clone()
     }
 
     /// Returns the hosts of the members that should run.
-    pub(super) fn serving_hosts(&self) -> Vec<u64> {
-        self.members
+    pub(super) fn active_member_hosts(&self) -> Vec<u64> {
+        self.member_hosts
             .iter()
-            .filter(|(node, _)| !self.stopped_members.contains(node))
+            .filter(|(member, _)| !self.members_expected_down.contains(member))
             .map(|(_, host)| *host)
             .collect()
     }
 
     /// Returns whether the directory of each running member has the present addresses of all members.
-    pub(super) fn are_addresses_listed(&self) -> bool {
-        self.serving_hosts().into_iter().all(|host| {
+    pub(super) fn are_directories_current(&self) -> bool {
+        self.active_member_hosts().into_iter().all(|host| {
             let directory = self.fleet.node(host).cluster_state().directory();
             // An initial member that is not listed yet began on the host with its number.
-            let listed_address = |node: NodeId| {
-                directory.find(node).map_or(address(node.value()), |record| record.address.clone())
+            let listed_address = |member: NodeId| {
+                directory.find(member).map_or(address(member.value()), |record| record.address.clone())
             };
-            self.members.iter().all(|(node, member_host)| listed_address(*node) == address(*member_host))
+            self.member_hosts
+                .iter()
+                .all(|(member, member_host)| listed_address(*member) == address(*member_host))
         })
     }
 
-    pub(super) fn leader(&self) -> Option<u64> {
-        let hosts = self.serving_hosts();
+    pub(super) fn leader_host(&self) -> Option<u64> {
+        let hosts = self.active_member_hosts();
         self.fleet.processes.leaders().into_iter().find(|host| hosts.contains(host))
     }
 
@@ -132,10 +134,10 @@ impl Site {
     pub(super) fn run_for_millis(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(CHECK_INTERVAL_MILLIS) {
             self.fleet.run_for_millis(CHECK_INTERVAL_MILLIS);
-            if let Some(production) = self.production_lineage {
-                self.takeover.observe(&self.fleet, production, &self.members);
+            if let Some(production_lineage) = self.production_lineage {
+                self.takeover_model.observe(&self.fleet, production_lineage, &self.member_hosts);
             }
-            if !self.takeover.has_takeover {
+            if !self.takeover_model.has_takeover {
                 self.check_members();
             }
         }
@@ -143,8 +145,8 @@ impl Site {
 
     /// Waits for something that a sound cluster achieves. Stops waiting after a takeover.
     pub(super) fn wait_for(&mut self, goal: &str, mut condition: impl FnMut(&mut Site) -> bool) {
-        for _ in 0..RECOVERY_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
-            if self.takeover.has_takeover || condition(self) {
+        for _ in 0..WAIT_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
+            if self.takeover_model.has_takeover || condition(self) {
                 return;
             }
             self.run_for_millis(CHECK_INTERVAL_MILLIS);
@@ -153,49 +155,53 @@ impl Site {
     }
 
     /// Checks that production is available: each running member is a ready voter, and applies a new command.
-    pub(super) fn check_service(&mut self) {
+    pub(super) fn check_availability(&mut self) {
         self.wait_for("all of its nodes are ready", |site| {
             let is_ready = |host: &u64| site.fleet.node(*host).health().ready.is_ok();
-            site.leader().is_some() && site.serving_hosts().iter().all(is_ready)
+            site.leader_host().is_some() && site.active_member_hosts().iter().all(is_ready)
         });
         let mut request_id = None;
-        let mut commit_index = None;
+        let mut command_index = None;
         self.wait_for("it commits a command", |site| {
             if let Some(id) = request_id {
                 let Some(reply) = site.fleet.replies.get(&id) else { return false };
                 if let Reply::Done { at, .. } = reply {
-                    commit_index = Some(at.index);
+                    command_index = Some(at.index);
                     return true;
                 }
             }
             // The first attempt, or a retry after a rejection.
-            request_id = site.leader().map(|leader| site.fleet.propose(leader));
+            request_id = site.leader_host().map(|leader_host| site.fleet.propose(leader_host));
             false
         });
         self.wait_for("all of its nodes apply a command", |site| {
             // There is no commit index only if a takeover has ended the previous wait.
             let has_applied = |host| {
-                commit_index.is_none_or(|commit_index| site.fleet.processes.applied(host) >= commit_index)
+                command_index.is_none_or(|command_index| site.fleet.processes.applied(host) >= command_index)
             };
-            site.serving_hosts().into_iter().all(has_applied)
+            site.active_member_hosts().into_iter().all(has_applied)
         });
     }
 
     fn check_members(&self) {
-        for host in self.serving_hosts() {
+        for host in self.active_member_hosts() {
             assert!(self.fleet.is_running(host), "no member's place was taken, but host {host} has halted");
             let node = self.fleet.node(host);
             if let Some(lineage) = node.lineage()
-                && let Some(production) = self.production_lineage
+                && let Some(production_lineage) = self.production_lineage
             {
-                assert!(lineage == production, "the member on host {host} has entered another cluster");
+                assert!(
+                    lineage == production_lineage,
+                    "the member on host {host} has entered another cluster"
+                );
             }
         }
-        let Some(leader) = self.leader() else { return };
-        for (node, record) in self.fleet.node(leader).cluster_state().directory().iter() {
-            let is_on_production_host = self.used_hosts.iter().any(|host| address(*host) == record.address);
+        let Some(leader_host) = self.leader_host() else { return };
+        for (node, record) in self.fleet.node(leader_host).cluster_state().directory().iter() {
+            let is_on_production_host =
+                self.hosts_used_by_production.iter().any(|host| address(*host) == record.address);
             assert!(
-                self.members.contains_key(&node) && is_on_production_host,
+                self.member_hosts.contains_key(&node) && is_on_production_host,
                 "production has admitted node {node} of a test system"
             );
         }

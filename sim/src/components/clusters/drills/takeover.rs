@@ -43,50 +43,62 @@ impl TakeoverModel {
     }
 
     /// Forgets the coexistence times of all members but one. Below feature level 7, production keeps them only in memory.
-    pub(super) fn forget_except(&mut self, member: NodeId) {
+    pub(super) fn reset_coexistence_except(&mut self, member: NodeId) {
         for system in &mut self.test_systems {
             system.coexistence.retain(|node, _| *node == member);
         }
     }
 
     /// Returns whether a recovered copy of this member runs, which production knows as a copy.
-    pub(super) fn has_known_copy(&self, fleet: &Fleet, member: NodeId) -> bool {
+    pub(super) fn has_recognized_copy_of(&self, fleet: &Fleet, member: NodeId) -> bool {
         self.test_systems
             .iter()
-            .any(|system| system.is_known_copy_of(member) && system.has_identity_of(fleet, member))
+            .any(|system| system.is_recognized_copy_of(member) && system.claims_identity_of(fleet, member))
     }
 
     /// Returns whether a test system has the identity of this member, whatever production knows of it.
     pub(super) fn has_copy_of(&self, fleet: &Fleet, member: NodeId) -> bool {
-        self.test_systems.iter().any(|system| system.has_identity_of(fleet, member))
+        self.test_systems.iter().any(|system| system.claims_identity_of(fleet, member))
     }
 
-    /// Updates the coexistence times, and detects a takeover. `members` has the host of each member of production.
-    pub(super) fn observe(&mut self, fleet: &Fleet, production: Lineage, members: &SortedMap<NodeId, u64>) {
+    /// Updates the coexistence times, and detects a takeover. `member_hosts` has the host of each member of production.
+    pub(super) fn observe(
+        &mut self,
+        fleet: &Fleet,
+        production_lineage: Lineage,
+        member_hosts: &SortedMap<NodeId, u64>,
+    ) {
         let elapsed = fleet.processes.now.saturating_since(self.observed_at);
         self.observed_at = fleet.processes.now;
-        let production_hosts = fleet.hosts_of(production);
-        let leader = fleet.processes.leaders().into_iter().find(|host| production_hosts.contains(host));
-        if let Some(leader) = leader {
-            self.directory.clone_from(fleet.node(leader).cluster_state().directory());
+        let production_hosts = fleet.hosts_with_lineage(production_lineage);
+        let leader_host = fleet.processes.leaders().into_iter().find(|host| production_hosts.contains(host));
+        if let Some(leader_host) = leader_host {
+            self.directory.clone_from(fleet.node(leader_host).cluster_state().directory());
         }
-        for system in self.test_systems.iter_mut().filter(|system| system.lineage.continues(&production)) {
-            let system_hosts = fleet.hosts_of(system.lineage);
-            let is_seen = leader.is_some()
-                && system_hosts.iter().any(|host| reaches_any(fleet, *host, &production_hosts));
-            for (member, member_host) in members.iter() {
+        for system in
+            self.test_systems.iter_mut().filter(|system| system.lineage.continues(&production_lineage))
+        {
+            let system_hosts = fleet.hosts_with_lineage(system.lineage);
+            let is_seen_by_production = leader_host.is_some()
+                && system_hosts.iter().any(|host| is_connected_to_any(fleet, *host, &production_hosts));
+            for (member, member_host) in member_hosts.iter() {
                 // Across a network partition, no node can tell a member that runs from a lost one.
-                let is_running = production_hosts.contains(member_host) && fleet.isolated_hosts.is_empty();
-                if !system.is_known_copy_of(*member) {
-                    let time = system.coexistence.entry(*member).or_default();
-                    *time = if is_running && is_seen { *time + elapsed } else { Duration::ZERO };
+                let is_member_available =
+                    production_hosts.contains(member_host) && fleet.isolated_hosts.is_empty();
+                if !system.is_recognized_copy_of(*member) {
+                    let coexistence = system.coexistence.entry(*member).or_default();
+                    *coexistence = if is_member_available && is_seen_by_production {
+                        *coexistence + elapsed
+                    } else {
+                        Duration::ZERO
+                    };
                 }
                 let listed_address = self.directory.find(*member).map(|record| &record.address);
-                let is_at_address =
+                let has_member_address =
                     |host: &u64| host == member_host || Some(&address(*host)) == listed_address;
                 let occupies_member_place =
-                    system_hosts.iter().any(is_at_address) || system.has_identity_of(fleet, *member);
-                if occupies_member_place && !is_running && !system.is_known_copy_of(*member) {
+                    system_hosts.iter().any(has_member_address) || system.claims_identity_of(fleet, *member);
+                if occupies_member_place && !is_member_available && !system.is_recognized_copy_of(*member) {
                     self.has_takeover = true;
                 }
             }
@@ -95,18 +107,20 @@ impl TakeoverModel {
 }
 
 impl TestSystem {
-    fn has_identity_of(&self, fleet: &Fleet, member: NodeId) -> bool {
+    fn claims_identity_of(&self, fleet: &Fleet, member: NodeId) -> bool {
         self.is_recovered
-            && fleet.hosts_of(self.lineage).into_iter().any(|host| fleet.node(host).id() == member)
+            && fleet.hosts_with_lineage(self.lineage).into_iter().any(|host| fleet.node(host).id() == member)
     }
 
-    fn is_known_copy_of(&self, member: NodeId) -> bool {
-        self.coexistence.get(&member).is_some_and(|time| *time >= COEXISTENCE_MIN)
+    fn is_recognized_copy_of(&self, member: NodeId) -> bool {
+        self.coexistence.get(&member).is_some_and(|coexistence| *coexistence >= COEXISTENCE_MIN)
     }
 }
 
 /// Returns whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
-fn reaches_any(fleet: &Fleet, host: u64, peer_hosts: &[u64]) -> bool {
-    let is_reached = |peer: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*peer));
-    peer_hosts.iter().any(|peer| fleet.node(*peer).id() != fleet.node(host).id() && is_reached(peer))
+fn is_connected_to_any(fleet: &Fleet, host: u64, peer_hosts: &[u64]) -> bool {
+    let is_reached = |peer_host: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*peer_host));
+    peer_hosts
+        .iter()
+        .any(|peer_host| fleet.node(*peer_host).id() != fleet.node(host).id() && is_reached(peer_host))
 }
