@@ -25,7 +25,7 @@ const DISK_LATENCY: Duration = Duration::from_millis(1);
 
 /// Longest time for which a branch follows the rest of the recording after the first difference. It then runs for
 /// [`Turn::then`].
-const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
+const RECORDING_TAIL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A change to a flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -87,7 +87,7 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     let (_, recording_end) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
-    let mut disk = Disk::default();
+    let mut disk = BranchDisk::default();
     let mut first_difference = None;
     let kept_steps = flight.steps.iter().enumerate().filter(|(step_index, _)| *step_index != lost_index);
     for (step_index, step) in kept_steps {
@@ -110,7 +110,7 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     }
     let final_state = player.node().standing();
     let (_, recorded_state) = replay_unchanged(flight, flight.steps.len());
-    let mut branched = Branched {
+    let mut outcome = Branched {
         lost: lost_input.clone(),
         at: lost_at.saturating_since(start),
         divergence: None,
@@ -118,11 +118,11 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
         broken: None,
         soft_states: [final_state, recorded_state],
     };
-    let Some((step_index, difference)) = first_difference else { return Ok(branched) };
+    let Some((step_index, difference)) = first_difference else { return Ok(outcome) };
     let now = tracer.now;
     let replayed_output = difference.found.map(|found| *found);
     let (recorded_output, _) = replay_unchanged(flight, step_index + 1);
-    branched.divergence = Some(Divergence {
+    outcome.divergence = Some(Divergence {
         at: now.saturating_since(start),
         now: replayed_output.clone(),
         then: recorded_output,
@@ -131,15 +131,15 @@ pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Br
     let mut world = BranchWorld { node: player.into_node(), tracer, disk, external_inputs, now };
     let result = caught(|| {
         if let Some(output) = replayed_output {
-            world.carry_out(&output);
+            world.handle_output(&output);
         }
-        world.run(recording_end.min(now + SPAN_MAX) + alteration.then)
+        world.run(recording_end.min(now + RECORDING_TAIL_MAX) + alteration.then)
     });
     // Either a panic or a broken invariant.
-    branched.broken = result.flatten().err();
-    branched.soft_states = [world.node.standing(), recorded_state];
-    branched.unread = world.disk.unread;
-    Ok(branched)
+    outcome.broken = result.flatten().err();
+    outcome.soft_states = [world.node.standing(), recorded_state];
+    outcome.unread = world.disk.unread;
+    Ok(outcome)
 }
 
 /// Finds the input with this number, counted from 1. Returns the index of its step, its time, and the input.
@@ -161,7 +161,7 @@ fn record_matching_step(
     flight: &Flight,
     step_index: usize,
     tracer: &mut ReplayTrace<'_>,
-    disk: &mut Disk,
+    disk: &mut BranchDisk,
     step_output: Option<&Output>,
 ) {
     if let Some(output) = step_output {
@@ -169,7 +169,7 @@ fn record_matching_step(
         disk.start_operation(tracer.now, output, || recorded_snapshot(flight, step_index));
     }
     if let Step::Input(_, input) = &flight.steps[step_index] {
-        disk.record_input(input);
+        disk.remove_delivered_result(input);
     }
 }
 
@@ -221,14 +221,14 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Opti
 
 /// A disk on which every operation succeeds.
 #[derive(Default)]
-struct Disk {
+struct BranchDisk {
     /// Pending results, with their times.
     pending_results: VecDeque<(Instant, Input)>,
     /// Number of reads that have returned no records.
     unread: usize,
 }
 
-impl Disk {
+impl BranchDisk {
     /// Schedules the result of an output, if it is an operation of the disk.
     fn start_operation(&mut self, now: Instant, output: &Output, build_snapshot: impl FnOnce() -> Bytes) {
         let result = match output {
@@ -247,7 +247,7 @@ impl Disk {
     }
 
     /// Removes a pending result that the recording has already delivered.
-    fn record_input(&mut self, input: &Input) {
+    fn remove_delivered_result(&mut self, input: &Input) {
         let is_same_result = |pending: &Input| match (pending, input) {
             (Input::Written(pending_id), Input::Written(id)) => pending_id == id,
             (Input::Read { id: pending_id, .. }, Input::Read { id, .. }) => pending_id == id,
@@ -258,7 +258,7 @@ impl Disk {
         self.pending_results.retain(|(_, pending)| !is_same_result(pending));
     }
 
-    fn next_at(&self) -> Option<Instant> {
+    fn next_result_at(&self) -> Option<Instant> {
         self.pending_results.front().map(|(at, _)| *at)
     }
 
@@ -275,7 +275,7 @@ impl Disk {
 struct BranchWorld<'a> {
     node: Node<StandIn>,
     tracer: ReplayTrace<'a>,
-    disk: Disk,
+    disk: BranchDisk,
     /// Recorded inputs from outside the node, in order.
     external_inputs: VecDeque<(Instant, Input)>,
     now: Instant,
@@ -284,10 +284,10 @@ struct BranchWorld<'a> {
 impl BranchWorld<'_> {
     /// Handles the results of the disk, the recorded inputs and the timers up to `until`. Fails if an invariant breaks.
     fn run(&mut self, until: Instant) -> Result<(), String> {
-        self.drain()?;
+        self.drain_outputs()?;
         loop {
             let next_external_at = self.external_inputs.front().map(|(at, _)| *at);
-            let event_times = [self.disk.next_at(), next_external_at, self.node.deadline()];
+            let event_times = [self.disk.next_result_at(), next_external_at, self.node.deadline()];
             let next_at = event_times.into_iter().flatten().min();
             let Some(next_at) = next_at else { return Ok(()) };
             if next_at > until {
@@ -295,7 +295,7 @@ impl BranchWorld<'_> {
             }
             self.now = self.now.max(next_at);
             let now = self.now;
-            if self.disk.next_at().is_some_and(|at| at <= now)
+            if self.disk.next_result_at().is_some_and(|at| at <= now)
                 && let Some(result) = self.disk.take_result()
             {
                 self.deliver(result);
@@ -305,7 +305,7 @@ impl BranchWorld<'_> {
                 self.tracer.record_timeout(now);
                 self.node.handle_timeout(now);
             }
-            self.drain()?;
+            self.drain_outputs()?;
         }
     }
 
@@ -314,7 +314,7 @@ impl BranchWorld<'_> {
         self.node.handle(self.now, input);
     }
 
-    fn carry_out(&mut self, output: &Output) {
+    fn handle_output(&mut self, output: &Output) {
         self.tracer.record_output(output);
         let node = &mut self.node;
         self.disk.start_operation(self.now, output, || match node.poll_job() {
@@ -323,9 +323,9 @@ impl BranchWorld<'_> {
         });
     }
 
-    fn drain(&mut self) -> Result<(), String> {
+    fn drain_outputs(&mut self) -> Result<(), String> {
         while let Some(output) = self.node.poll() {
-            self.carry_out(&output);
+            self.handle_output(&output);
         }
         caught(|| self.node.assert_invariants())?;
         self.tracer.record_state(&self.node);

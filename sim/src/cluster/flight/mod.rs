@@ -70,12 +70,12 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     let mut tracer = ReplayTrace::new(flight, trace);
-    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, missing_results: 0 };
+    let mut outcome = Played { ending: Ending::Same, steps: 0, outputs: 0, missing_results: 0 };
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
         Err(message) => {
-            played.ending = Ending::Broken(0, format!("no node can be made of its image: {message}"));
-            return played;
+            outcome.ending = Ending::Broken(0, format!("no node can be made of its image: {message}"));
+            return outcome;
         }
     };
     tracer.record_state(player.node());
@@ -85,63 +85,63 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
         match caught(|| player.step(step)) {
             Ok(Ok(None)) => {}
             Ok(Ok(Some(output))) => {
-                played.outputs += 1;
+                outcome.outputs += 1;
                 tracer.record_output(&output);
             }
             Ok(Err(difference)) => {
-                played.ending = Ending::Differs(played.steps, difference);
-                return played;
+                outcome.ending = Ending::Differs(outcome.steps, difference);
+                return outcome;
             }
-            Err(message) => return on_panic(flight, played, message),
+            Err(message) => return outcome_of_panic(flight, outcome, message),
         }
         if *step == Step::Settled {
             if let Err(message) = caught(|| player.node().assert_invariants()) {
-                played.ending = Ending::Broken(played.steps, message);
-                return played;
+                outcome.ending = Ending::Broken(outcome.steps, message);
+                return outcome;
             }
             tracer.record_state(player.node());
         }
-        played.steps += 1;
-        played.missing_results = player.node().state_machine().missed();
+        outcome.steps += 1;
+        outcome.missing_results = player.node().state_machine().missed();
     }
     if let Reason::Panicked(_) = flight.reason {
-        return ending_after_recorded_panic(flight, played, player);
+        return outcome_of_recorded_panic(flight, outcome, player);
     }
-    played
+    outcome
 }
 
 /// Handles a panic. It is expected if the recording ended with it.
-fn on_panic(flight: &Flight, mut played: Played, message: String) -> Played {
-    let later_steps = flight.steps.get(played.steps + 1..).unwrap_or_default();
+fn outcome_of_panic(flight: &Flight, mut outcome: Played, message: String) -> Played {
+    let later_steps = flight.steps.get(outcome.steps + 1..).unwrap_or_default();
     // `Step::Said` is a recorded result of the state machine, which belongs to the step before it.
     let is_last_step = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
-    played.ending = match &flight.reason {
+    outcome.ending = match &flight.reason {
         Reason::Panicked(_) if is_last_step => Ending::PanickedAgain(message),
         Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
-            Ending::Broken(played.steps, message)
+            Ending::Broken(outcome.steps, message)
         }
     };
-    played
+    outcome
 }
 
 /// Decides how a replay ended if the recorded node panicked after the last step.
 ///
 /// The panic was either in the next output or in the state machine.
-fn ending_after_recorded_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>) -> Played {
+fn outcome_of_recorded_panic(flight: &Flight, mut outcome: Played, mut player: Player<StandIn>) -> Played {
     if let Err(message) = caught(|| while player.poll().is_some() {}) {
-        return on_panic(flight, played, message);
+        return outcome_of_panic(flight, outcome, message);
     }
     let missing_results = player.node().state_machine().missed();
     // The state machine panicked before it could answer these calls.
-    played.ending = if missing_results > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
-    played.missing_results = 0;
-    played
+    outcome.ending = if missing_results > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
+    outcome.missing_results = 0;
+    outcome
 }
 
 /// The trace and the HTML timeline of a replay.
 struct ReplayTrace<'a> {
     trace: &'a mut Trace,
-    node: NodeId,
+    node_id: NodeId,
     /// Time of the beginning of the flight, on the clock of the node.
     start: Instant,
     /// Time of the latest input or timeout.
@@ -151,7 +151,7 @@ struct ReplayTrace<'a> {
 impl<'a> ReplayTrace<'a> {
     fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTrace<'a> {
         let (start, _) = flight.times();
-        ReplayTrace { trace, node: flight.node(), start, now: start }
+        ReplayTrace { trace, node_id: flight.node(), start, now: start }
     }
 
     /// Returns the time since the beginning of the flight, in nanoseconds.
@@ -171,36 +171,38 @@ impl<'a> ReplayTrace<'a> {
     fn record_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
         let at = self.elapsed_nanos();
-        let node = self.node.value();
+        let node = self.node_id.value();
         // The peers are not recorded. The timeline still needs the sending of a message, to draw an arrow.
         if let Input::Message { from, message } = input {
-            let output = Output::Send { to: Peer::Node(self.node), message: message.clone() };
+            let output = Output::Send { to: Peer::Node(self.node_id), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
-            self.trace.draw(|picture| picture.record(at, &send_record));
+            self.trace.draw(|timeline| timeline.record(at, &send_record));
         }
         self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
     }
 
     fn record_timeout(&mut self, now: Instant) {
         self.now = now;
-        self.trace
-            .record(self.elapsed_nanos(), &Record::Timeout { node: self.node.value(), now: now.as_nanos() });
+        self.trace.record(
+            self.elapsed_nanos(),
+            &Record::Timeout { node: self.node_id.value(), now: now.as_nanos() },
+        );
     }
 
     fn record_output(&mut self, output: &Output) {
         let at = self.elapsed_nanos();
-        self.trace.record(at, &Record::Output { node: self.node.value(), output });
+        self.trace.record(at, &Record::Output { node: self.node_id.value(), output });
         // The timeline needs the arrival at the peer, too.
         if let Output::Send { to: Peer::Node(to), message } = output {
-            let input = Input::Message { from: self.node, message: message.clone() };
+            let input = Input::Message { from: self.node_id, message: message.clone() };
             let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
-            self.trace.draw(|picture| picture.record(at, &arrival_record));
+            self.trace.draw(|timeline| timeline.record(at, &arrival_record));
         }
     }
 
     fn record_state(&mut self, node: &Node<StandIn>) {
         let at = self.elapsed_nanos();
-        let node_id = self.node.value();
-        self.trace.draw(|picture| picture.settled(at, node_id, NodeView::of(node)));
+        let node_id = self.node_id.value();
+        self.trace.draw(|timeline| timeline.settled(at, node_id, NodeView::of(node)));
     }
 }

@@ -14,28 +14,35 @@ pub use crate::kit::search::inevitable::*;
 
 /// Replays a failing scenario with other random draws from a series of times on.
 ///
-/// The scenario breaks `rule` at the time `end`. Each run gets its application from `new_app`.
+/// The scenario breaks `rule` at the time `violated_at`. Each run gets its application from `new_app`.
 #[must_use]
-pub fn ask<A: Application>(
+pub fn find_inevitable_time<A: Application>(
     scenario: &Scenario,
     new_app: &(impl Fn() -> A + Sync),
     rule: Rule,
-    end: Duration,
+    violated_at: Duration,
     question: &Question,
 ) -> Answer {
-    search(end, question, &|redraw_at, attempt| {
-        violates(scenario, &|| Erased::new(new_app()), rule, redraw_at, attempt, &question.ignored)
+    search(violated_at, question, &|redraw_at, attempt| {
+        violates_after_redraw(
+            scenario,
+            &|| Erased::new(new_app()),
+            rule,
+            redraw_at,
+            attempt,
+            &question.ignored,
+        )
     })
 }
 
-/// Calls [`ask`] with the built-in application.
+/// Calls [`find_inevitable_time`] with the built-in application.
 #[must_use]
-pub fn ask_built_in(scenario: &Scenario, rule: Rule, end: Duration, question: &Question) -> Answer {
-    ask(scenario, &|| DefaultApp::new(&scenario.shape), rule, end, question)
+pub fn ask_built_in(scenario: &Scenario, rule: Rule, violated_at: Duration, question: &Question) -> Answer {
+    find_inevitable_time(scenario, &|| DefaultApp::new(&scenario.shape), rule, violated_at, question)
 }
 
 /// Checks that the run breaks the rule when its random draws change at the time `redraw_at`. `attempt` numbers the attempt.
-fn violates<'a>(
+fn violates_after_redraw<'a>(
     scenario: &Scenario,
     new_app: &dyn Fn() -> Erased<'a>,
     rule: Rule,

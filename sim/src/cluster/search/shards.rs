@@ -61,7 +61,7 @@ pub enum ShardError {
     Malformed(String),
     /// The file is from another build. Run all shards with one build.
     #[error("the shard has trace format {0}, but this build has trace format {TRACE_FORMAT}; run it again")]
-    Format(u64),
+    TraceFormat(u64),
     /// No files were given.
     #[error("no shards to merge")]
     NoShards,
@@ -100,12 +100,12 @@ impl Shard {
     ///
     /// # Errors
     ///
-    /// [`ShardError::Malformed`] or [`ShardError::Format`].
+    /// [`ShardError::Malformed`] or [`ShardError::TraceFormat`].
     pub fn parse(text: &str) -> Result<Shard, ShardError> {
         let to_malformed = |error: serde_json::Error| ShardError::Malformed(error.to_string());
         let file: ShardFile<serde_json::Value> = serde_json::from_str(text).map_err(to_malformed)?;
         if file.trace_format != TRACE_FORMAT {
-            return Err(ShardError::Format(file.trace_format));
+            return Err(ShardError::TraceFormat(file.trace_format));
         }
         serde_json::from_value(file.shard).map_err(to_malformed)
     }
@@ -129,19 +129,19 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
     // The commit and the configuration, without the settings in which the shards of one sweep may differ.
     let sweep_identity = |shard: &Shard| {
         let (_, shard_count) = shard.order.shard;
-        let order = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
-        (shard.commit.clone(), order)
+        let config = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
+        (shard.commit.clone(), config)
     };
-    let (commit, order) = sweep_identity(first_shard);
+    let (commit, config) = sweep_identity(first_shard);
     for (number, shard) in &shards_by_number {
-        if sweep_identity(shard) != (commit.clone(), order.clone()) {
+        if sweep_identity(shard) != (commit.clone(), config.clone()) {
             return Err(ShardError::DifferentSweeps(*first_number, *number));
         }
         if !shard.is_whole {
             return Err(ShardError::Incomplete(*number));
         }
     }
-    let (_, shard_count) = order.shard;
+    let (_, shard_count) = config.shard;
     let missing_numbers: Vec<u64> =
         (1..=shard_count).filter(|number| !shards_by_number.contains_key(number)).collect();
     if !missing_numbers.is_empty() {
@@ -153,7 +153,7 @@ pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardErro
         total_time += shard.took;
         total.merge(shard.summary);
     }
-    Ok((Order { shard: (1, 1), ..order }, total, total_time))
+    Ok((Order { shard: (1, 1), ..config }, total, total_time))
 }
 
 #[cfg(test)]
@@ -165,19 +165,19 @@ mod tests {
     use crate::cluster::scenario::WorldKind;
 
     fn shard(number: u64) -> Shard {
-        let order = Order { shard: (number, 3), jobs: 2, ..Order::new(WorldKind::Pure, 10) };
+        let config = Order { shard: (number, 3), jobs: 2, ..Order::new(WorldKind::Pure, 10) };
         let violation = Violation { rule: Rule::Committed, what: "it is not".to_owned() };
         let summary =
             Summary { seeds: number, violations: vec![(20 - number, violation)], ..Summary::default() };
         let total_time = Duration::from_secs(1);
-        Shard { commit: "abc".to_owned(), order, is_whole: true, took: total_time, summary }
+        Shard { commit: "abc".to_owned(), order: config, is_whole: true, took: total_time, summary }
     }
 
     #[test]
     fn merging_shards_in_any_order_equals_the_full_sweep() {
         let written = [3, 1, 2].map(|number| Shard::parse(&shard(number).to_text()).unwrap());
-        let (order, total, total_time) = merge(written.to_vec()).unwrap();
-        assert_eq!((order.shard, total.seeds, total_time), ((1, 1), 6, Duration::from_secs(3)));
+        let (config, total, total_time) = merge(written.to_vec()).unwrap();
+        assert_eq!((config.shard, total.seeds, total_time), ((1, 1), 6, Duration::from_secs(3)));
         let seeds: Vec<u64> = total.violations.iter().map(|(seed, _)| *seed).collect();
         assert_eq!(seeds, [17, 18, 19]);
     }
@@ -202,6 +202,6 @@ mod tests {
         assert_matches!(Shard::parse("{}"), Err(ShardError::Malformed(_)));
         let text =
             shard(1).to_text().replace(&format!("\"trace_format\": {TRACE_FORMAT}"), "\"trace_format\": 1");
-        assert_eq!(Shard::parse(&text).unwrap_err(), ShardError::Format(1));
+        assert_eq!(Shard::parse(&text).unwrap_err(), ShardError::TraceFormat(1));
     }
 }

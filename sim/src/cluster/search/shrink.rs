@@ -74,7 +74,7 @@ impl Shrink for Scenario {
         |scenario| {
             with_shape_change(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1))
         },
-        without_a_node,
+        without_last_node,
         |scenario| {
             with_shape_change(scenario, |shape| {
                 shape.link_kbits = 0;
@@ -150,7 +150,7 @@ fn with_shape_change(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Op
     (smaller != *scenario).then_some(smaller)
 }
 
-fn without_a_node(scenario: &Scenario) -> Option<Scenario> {
+fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
     if scenario.shape.nodes <= 1 {
         return None;
     }

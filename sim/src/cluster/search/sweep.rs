@@ -18,7 +18,7 @@ pub use crate::kit::search::each_seed;
 use crate::kit::search::processors;
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
-pub const COVERING_SEEDS: u64 = 1500;
+pub const FULL_COVERAGE_SEEDS_MIN: u64 = 1500;
 
 /// The configuration of a sweep.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -55,11 +55,11 @@ pub struct Order {
 
 impl Order {
     /// Returns the configuration that runs the first seeds of a world on all CPUs, without any selection.
-    pub fn new(world: WorldKind, seeds: u64) -> Order {
+    pub fn new(world: WorldKind, seed_count: u64) -> Order {
         Order {
             world,
             from: 1,
-            seeds,
+            seeds: seed_count,
             shard: (1, 1),
             jobs: processors(),
             nodes: None,
@@ -198,7 +198,7 @@ impl Summary {
 
     /// Returns `true` if the sweep is required to reach full coverage.
     pub fn is_covering(&self) -> bool {
-        self.seeds >= COVERING_SEEDS && !self.is_selection
+        self.seeds >= FULL_COVERAGE_SEEDS_MIN && !self.is_selection
     }
 
     /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.

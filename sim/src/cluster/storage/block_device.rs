@@ -19,7 +19,7 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 
 pub use super::busy_disk::{DiskFaults, Loss};
-use crate::cluster::storage::busy_disk::{BusyDisk, Contents};
+use crate::cluster::storage::busy_disk::{BusyDisk, DiskState};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{Image, SimFolder};
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
@@ -46,7 +46,7 @@ pub struct Device {
     /// Number of processes that had ended when this process attached. The handle is dead once another one has ended.
     ended_processes_at_attach: u64,
     /// The directory on the same disk.
-    files: SimFolder,
+    folder: SimFolder,
     /// For each pending command of the device, the number of pending changes of the files that came before it. This
     /// orders the two kinds in one sequence.
     file_changes_before_command: Arc<Mutex<Vec<usize>>>,
@@ -74,14 +74,14 @@ impl Default for Device {
         Device {
             disk: Arc::default(),
             ended_processes_at_attach: 0,
-            files: SimFolder::existing(),
+            folder: SimFolder::empty_and_durable(),
             file_changes_before_command: Arc::default(),
             reuse: Arc::default(),
         }
     }
 }
 
-impl Contents for CachedFile {
+impl DiskState for CachedFile {
     type Command = Command;
 
     fn apply(&mut self, command: &Command) {
@@ -93,13 +93,13 @@ impl Contents for CachedFile {
         }
     }
 
-    fn apply_some(&mut self, command: &Command, rng: &mut Stream) {
+    fn apply_partially(&mut self, command: &Command, rng: &mut Stream) {
         if let Command::Write(offset, data) = command {
-            self.write_some(*offset, data, rng);
+            self.write_partially(*offset, data, rng);
         }
     }
 
-    fn sectors(command: &Command) -> u64 {
+    fn sector_count(command: &Command) -> u64 {
         match command {
             Command::Write(_, data) => to_u64(data.len().div_ceil(SECTOR_BYTES)),
             Command::SetLength(_) | Command::Sync | Command::FailedSync(_) => 0,
@@ -118,31 +118,31 @@ impl Contents for CachedFile {
 impl Device {
     /// Attaches a new process to the device.
     pub fn attach(&self) -> Device {
-        let ended_processes_at_attach = lock(&self.disk).ended;
-        Device { ended_processes_at_attach, files: self.files.attach(), ..self.clone() }
+        let ended_processes_at_attach = lock(&self.disk).ended_process_count;
+        Device { ended_processes_at_attach, folder: self.folder.attach(), ..self.clone() }
     }
 
     /// Returns the directory on the same disk. Its methods are those of [`Folder`](rivven_cluster::driver::Folder).
     pub fn files(&self) -> SimFolder {
-        self.files.clone()
+        self.folder.clone()
     }
 
     /// Limits the bytes of the device and the files together. There is no limit by default.
     pub fn set_capacity(&self, bytes: u64) {
-        self.files.set_capacity(to_usize(bytes));
+        self.folder.set_capacity(to_usize(bytes));
     }
 
     /// Evicts the device and its files from the page cache, as `Stored::prepare_directory` does for real files.
     ///
     /// Call it where your program calls `prepare_directory`: before it opens its engine.
     pub fn evict_cache(&self) {
-        lock(&self.disk).change(Contents::evict);
-        self.files.evict_cache();
+        lock(&self.disk).modify(DiskState::evict);
+        self.folder.evict_cache();
     }
 
     /// Returns the space that the device takes on its disk.
     fn allocated_bytes(&self) -> usize {
-        let written_bytes = lock(&self.disk).now().seen().allocated_bytes();
+        let written_bytes = lock(&self.disk).current().visible().allocated_bytes();
         written_bytes.saturating_sub(lock(&self.reuse).remapped_bytes)
     }
 
@@ -157,11 +157,11 @@ impl Device {
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
     pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
-        let written_bytes = self.lock_disk()?.now().seen().allocated_bytes();
+        let written_bytes = self.lock_disk()?.current().visible().allocated_bytes();
         let engine_bytes = to_usize(used_bytes).min(written_bytes);
         let allocated_before = self.allocated_bytes();
         let allocated = allocated_before.max(engine_bytes);
-        self.files.allocate_for_device(allocated - allocated_before)?;
+        self.folder.allocate_for_device(allocated - allocated_before)?;
         *lock(&self.reuse) =
             PageReuse { reusable_bytes: allocated - engine_bytes, remapped_bytes: written_bytes - allocated };
         Ok(to_u64(allocated - engine_bytes))
@@ -174,14 +174,14 @@ impl Device {
 
     /// Charges the space of the device to the disk that it shares with its files.
     fn update_usage(&self) {
-        self.files.set_device_bytes(self.allocated_bytes());
+        self.folder.set_device_bytes(self.allocated_bytes());
     }
 
     /// Reports all commands as done. Unsynced writes can still be lost.
     pub fn settle(&self) {
         lock(&self.disk).settle();
         lock(&self.file_changes_before_command).clear();
-        self.files.settle();
+        self.folder.settle();
     }
 
     /// Returns the current faults of the device. A fault that hits once clears itself.
@@ -192,7 +192,7 @@ impl Device {
     /// Sets the faults of the device.
     pub fn set_disk_faults(&self, disk_faults: DiskFaults) {
         lock(&self.disk).disk_faults = disk_faults;
-        self.files.set_disk_faults(disk_faults);
+        self.folder.set_disk_faults(disk_faults);
     }
 
     /// Ends the process at a random point of its recent commands. Returns what was lost.
@@ -201,13 +201,13 @@ impl Device {
     pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
         let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
         // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
-        let done_count = below(rng, file_changes_before_command.len() + self.files.pending() + 1);
+        let done_count = below(rng, file_changes_before_command.len() + self.folder.pending() + 1);
         // The position of a command in that sequence is the number of commands and file changes before it.
         let device_command_positions =
             file_changes_before_command.iter().enumerate().map(|(index, file_changes)| index + file_changes);
         let device_done_count = device_command_positions.filter(|position| *position < done_count).count();
         let mut loss = lock(&self.disk).cut_after(device_done_count, cut, rng);
-        loss += self.files.cut_after(done_count - device_done_count, cut, &mut rng.clone());
+        loss += self.folder.cut_after(done_count - device_done_count, cut, &mut rng.clone());
         self.update_usage();
         loss
     }
@@ -221,7 +221,7 @@ impl Device {
     /// The error of the store.
     #[cfg(feature = "cluster")]
     pub fn make(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
-        if !lock(&self.disk).now().seen().is_empty() {
+        if !lock(&self.disk).current().visible().is_empty() {
             return Ok(());
         }
         let staging_device = Device::default();
@@ -233,20 +233,20 @@ impl Device {
 
     /// Returns the durable contents.
     pub fn image(&self) -> Content {
-        lock(&self.disk).settled().disk().clone()
+        lock(&self.disk).settled().durable().clone()
     }
 
     /// Replaces the contents. An empty image empties the device.
     pub fn replace(&self, image: Content) {
-        lock(&self.disk).replace(CachedFile::of(image));
+        lock(&self.disk).replace(CachedFile::from_durable(image));
         *lock(&self.reuse) = PageReuse::default();
         self.settle();
         self.update_usage();
     }
 
     pub(crate) fn replace_files(&self, image: Image) {
-        self.files.replace(image);
-        self.files.make_own_name_durable();
+        self.folder.replace(image);
+        self.folder.make_folder_durable();
     }
 
     /// Flips a few stored bits permanently. Returns how many.
@@ -266,7 +266,7 @@ impl Device {
                 _ => any_offset,
             };
             let bit_mask = 1 << rng.below(8);
-            lock(&self.disk).change(|file| file.flip(offset, bit_mask));
+            lock(&self.disk).modify(|file| file.flip(offset, bit_mask));
         }
         flip_count
     }
@@ -274,27 +274,27 @@ impl Device {
     /// Locks the disk, unless the process of this handle has ended.
     fn lock_disk(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
         let disk = lock(&self.disk);
-        if disk.ended == self.ended_processes_at_attach {
+        if disk.ended_process_count == self.ended_processes_at_attach {
             return Ok(disk);
         }
         Err(io::Error::other("the process has ended"))
     }
 
     /// Passes a command to the disk, unless the disk is full. A write to a hole takes the space of free pages first.
-    fn push(&self, command: Command) -> Result<(), io::Error> {
+    fn submit(&self, command: Command) -> Result<(), io::Error> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if let Command::Write(offset, data) = &command {
-            let growth = disk.now().seen().growth(*offset..offset + data.len());
+            let hole_bytes = disk.current().visible().bytes_to_allocate(*offset..offset + data.len());
             let mut reuse = lock(&self.reuse);
-            let remapped = growth.min(reuse.reusable_bytes);
-            self.files.allocate_for_device(growth - remapped)?;
-            reuse.reusable_bytes -= remapped;
-            reuse.remapped_bytes += remapped;
+            let remapped_bytes = hole_bytes.min(reuse.reusable_bytes);
+            self.folder.allocate_for_device(hole_bytes - remapped_bytes)?;
+            reuse.reusable_bytes -= remapped_bytes;
+            reuse.remapped_bytes += remapped_bytes;
         }
-        lock(&self.file_changes_before_command).push(self.files.pending());
+        lock(&self.file_changes_before_command).push(self.folder.pending());
         disk.push(command);
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Device {
     fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
         // The number of pages at which a write of this length can begin and still end inside the file.
-        let page_count = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
+        let page_count = disk.current().visible().len().saturating_sub(length) / PAGE_BYTES;
         if page_count == 0 {
             return offset;
         }
@@ -316,7 +316,7 @@ impl Device {
 #[cfg(feature = "redb")]
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
-        Ok(to_u64(self.lock_disk()?.now().seen().len()))
+        Ok(to_u64(self.lock_disk()?.current().visible().len()))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
@@ -325,19 +325,19 @@ impl StorageBackend for Device {
             return Err(io::Error::other("the medium cannot be read"));
         }
         let start = usize::try_from(offset).map_err(io::Error::other)?;
-        let is_within_file = disk.now().seen().read(start, out);
+        let is_within_file = disk.current().visible().read(start, out);
         if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
     fn set_len(&self, length: u64) -> Result<(), io::Error> {
-        self.push(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))?;
+        self.submit(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))?;
         self.update_usage();
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), io::Error> {
         let mut disk = self.lock_disk()?;
-        lock(&self.file_changes_before_command).push(self.files.pending());
+        lock(&self.file_changes_before_command).push(self.folder.pending());
         if disk.disk_faults.fails_next_sync {
             disk.disk_faults.fails_next_sync = false;
             let drops_pages = disk.disk_faults.drops_pages;
@@ -350,7 +350,7 @@ impl StorageBackend for Device {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let offset = self.actual_offset(usize::try_from(offset).map_err(io::Error::other)?, data.len());
-        self.push(Command::Write(offset, Bytes::copy_from_slice(data)))
+        self.submit(Command::Write(offset, Bytes::copy_from_slice(data)))
     }
 }
 

@@ -41,9 +41,9 @@ impl Content {
         if end > self.length {
             return false;
         }
-        for page in pages_of(&(offset..end)) {
-            let (in_page, in_buffer) = overlap(page, &(offset..end));
-            buffer[in_buffer].copy_from_slice(&self.pages[page][in_page]);
+        for page_index in pages_of(&(offset..end)) {
+            let (in_page, in_buffer) = overlap(page_index, &(offset..end));
+            buffer[in_buffer].copy_from_slice(&self.pages[page_index][in_page]);
         }
         true
     }
@@ -54,13 +54,14 @@ impl Content {
     }
 
     /// Returns the bytes that a write of this range would allocate.
-    pub(crate) fn growth(&self, range: Range<usize>) -> usize {
-        pages_of(&range).filter(|page| self.pages.get(*page).is_none_or(is_hole)).count() * PAGE_BYTES
+    pub(crate) fn bytes_to_allocate(&self, range: Range<usize>) -> usize {
+        pages_of(&range).filter(|page_index| self.pages.get(*page_index).is_none_or(is_hole)).count()
+            * PAGE_BYTES
     }
 
     /// Returns a copy of these bytes. The file must have them.
     #[must_use]
-    pub fn copy(&self, range: Range<usize>) -> Bytes {
+    pub fn copy_range(&self, range: Range<usize>) -> Bytes {
         let mut bytes = BytesMut::zeroed(range.len());
         assert!(self.read(range.start, &mut bytes), "the file ends at {}, not after {range:?}", self.length);
         bytes.freeze()
@@ -73,12 +74,12 @@ impl Content {
             self.set_length(range.end);
         }
         let pages = Arc::make_mut(&mut self.pages);
-        for page in pages_of(&range) {
-            let (in_page, in_bytes) = overlap(page, &range);
-            pages[page] = if in_page.len() == PAGE_BYTES {
+        for page_index in pages_of(&range) {
+            let (in_page, in_bytes) = overlap(page_index, &range);
+            pages[page_index] = if in_page.len() == PAGE_BYTES {
                 bytes.slice(in_bytes)
             } else {
-                let mut new_page = BytesMut::from(&pages[page][..]);
+                let mut new_page = BytesMut::from(&pages[page_index][..]);
                 new_page[in_page].copy_from_slice(&bytes[in_bytes]);
                 new_page.freeze()
             };
@@ -102,9 +103,9 @@ impl Content {
     }
 
     /// Flips bits of a byte, if the file has it.
-    pub fn flip(&mut self, offset: usize, bits: u8) {
+    pub fn flip(&mut self, offset: usize, bit_mask: u8) {
         if offset < self.length {
-            self.write(offset, &Bytes::copy_from_slice(&[self[offset] ^ bits]));
+            self.write(offset, &Bytes::copy_from_slice(&[self[offset] ^ bit_mask]));
         }
     }
 }
@@ -137,11 +138,11 @@ fn pages_of(range: &Range<usize>) -> Range<usize> {
 }
 
 /// Returns the part of a page that belongs to a range of the file: its offsets in the page, and in the range.
-fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
-    let page_start = page * PAGE_BYTES;
-    let begin = range.start.max(page_start);
+fn overlap(page_index: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
+    let page_start = page_index * PAGE_BYTES;
+    let start = range.start.max(page_start);
     let end = range.end.min(page_start + PAGE_BYTES);
-    (begin - page_start..end - page_start, begin - range.start..end - range.start)
+    (start - page_start..end - page_start, start - range.start..end - range.start)
 }
 
 #[cfg(test)]
@@ -172,7 +173,7 @@ mod tests {
                 plain[place..place + bytes.len()].copy_from_slice(&bytes);
                 content.write(place, &bytes.into());
             }
-            assert_eq!(content.copy(0..content.len()), plain);
+            assert_eq!(content.copy_range(0..content.len()), plain);
             if step % 100 == 0 {
                 copies.push((content.clone(), plain.clone()));
             }

@@ -15,7 +15,7 @@ use rivven_cluster::primitives::{lock, to_u64, to_usize};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 
-use crate::cluster::storage::busy_disk::{BusyDisk, Contents, DiskFaults, Loss};
+use crate::cluster::storage::busy_disk::{BusyDisk, DiskFaults, DiskState, Loss};
 use crate::cluster::storage::content::Content;
 use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
 use crate::kit::faults::Cut;
@@ -33,7 +33,7 @@ pub(crate) const CORRUPTED_BYTES: usize = 3;
 /// The folder of one node. It outlives the processes of the node; each new process attaches to it.
 #[derive(Clone, Default)]
 pub struct SimFolder {
-    disk: Arc<Mutex<BusyDisk<Files>>>,
+    disk: Arc<Mutex<BusyDisk<FolderState>>>,
     /// Number of processes that had ended when this process attached. The handle is dead once another one has ended.
     ended_processes_at_attach: u64,
     space: Arc<Mutex<Space>>,
@@ -52,13 +52,13 @@ struct Space {
 
 impl Space {
     /// Returns the space that is left beside these files, or `None` if there is no limit.
-    fn free_bytes(&self, files: &Files) -> Option<usize> {
-        self.capacity.map(|capacity| capacity.saturating_sub(files.used_bytes() + self.device_bytes))
+    fn free_bytes(&self, state: &FolderState) -> Option<usize> {
+        self.capacity.map(|capacity| capacity.saturating_sub(state.used_bytes() + self.device_bytes))
     }
 
-    /// Checks that `growth` more bytes fit on the disk, and records it if they do not.
-    fn admit(&mut self, files: &Files, growth: usize) -> io::Result<()> {
-        if growth > 0 && self.free_bytes(files).is_some_and(|free| free < growth) {
+    /// Checks that `extra_bytes` more bytes fit on the disk, and records it if they do not.
+    fn check_room_for(&mut self, state: &FolderState, extra_bytes: usize) -> io::Result<()> {
+        if extra_bytes > 0 && self.free_bytes(state).is_some_and(|free| free < extra_bytes) {
             self.has_run_out = true;
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -71,9 +71,9 @@ type Names = SortedMap<String, u64>;
 
 /// The files of a folder, on the disk and in memory.
 #[derive(Clone, Debug, Default)]
-pub struct Files {
+pub struct FolderState {
     /// Whether the name of the folder itself is durable.
-    is_own_name_durable: bool,
+    is_folder_durable: bool,
     /// Names as processes see them.
     visible_names: Arc<Names>,
     /// Names that survive a power loss.
@@ -111,15 +111,15 @@ enum NameChange {
 
 /// A change that a process makes to a folder.
 #[derive(Clone, Debug)]
-pub struct Change(FileOperation);
+pub struct Change(Operation);
 
 #[derive(Clone, Debug)]
-enum FileOperation {
+enum Operation {
     Name(NameChange),
     /// Syncs the folder, which makes the names of its files durable.
     SyncNames,
     /// Syncs the parent of the folder, which makes the folder itself durable.
-    SyncOwnName,
+    SyncParent,
     Write {
         file_id: u64,
         offset: usize,
@@ -132,7 +132,7 @@ enum FileOperation {
     SyncFile {
         file_id: u64,
     },
-    FailSync {
+    FailedSync {
         file_id: u64,
         drops_pages: bool,
     },
@@ -156,13 +156,13 @@ pub struct SimFile {
 impl SimFolder {
     /// Attaches a new process to the folder.
     pub fn attach(&self) -> SimFolder {
-        let ended_processes_at_attach = lock(&self.disk).ended;
+        let ended_processes_at_attach = lock(&self.disk).ended_process_count;
         SimFolder { ended_processes_at_attach, ..self.clone() }
     }
 
     /// Checks that the process of this handle has not ended.
     pub fn is_attached(&self) -> bool {
-        lock(&self.disk).ended == self.ended_processes_at_attach
+        lock(&self.disk).ended_process_count == self.ended_processes_at_attach
     }
 
     /// Reports all commands as done. Unsynced changes can still be lost.
@@ -172,12 +172,15 @@ impl SimFolder {
 
     /// Returns the number of changes since the disk last reported that it was done.
     pub fn pending(&self) -> usize {
-        lock(&self.disk).recent().len()
+        lock(&self.disk).pending_commands().len()
     }
 
     /// Checks whether a [pending](Self::pending) change creates, renames or removes a file.
-    pub fn is_renaming(&self) -> bool {
-        lock(&self.disk).recent().iter().any(|Change(operation)| matches!(operation, FileOperation::Name(_)))
+    pub fn has_pending_name_change(&self) -> bool {
+        lock(&self.disk)
+            .pending_commands()
+            .iter()
+            .any(|Change(operation)| matches!(operation, Operation::Name(_)))
     }
 
     /// Ends the process at a random point of its recent changes. Returns what was lost.
@@ -200,33 +203,36 @@ impl SimFolder {
 
     /// Creates a disk with these contents.
     pub fn of(image: Image) -> SimFolder {
-        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(Files::of(image)))), ..SimFolder::default() }
+        SimFolder {
+            disk: Arc::new(Mutex::new(BusyDisk::new(FolderState::from_image(image)))),
+            ..SimFolder::default()
+        }
     }
 
     /// Creates a disk with the files that a process would find now, synced or not.
     pub(crate) fn duplicate(&self) -> SimFolder {
-        let files = lock(&self.disk).now().clone();
-        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(files))), ..SimFolder::default() }
+        let state = lock(&self.disk).current().clone();
+        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::new(state))), ..SimFolder::default() }
     }
 
     /// Creates an empty folder that no power loss removes.
-    pub(super) fn existing() -> SimFolder {
+    pub(super) fn empty_and_durable() -> SimFolder {
         let folder = SimFolder::default();
-        folder.make_own_name_durable();
+        folder.make_folder_durable();
         folder
     }
 
     pub(super) fn evict_cache(&self) {
-        lock(&self.disk).change(Contents::evict);
+        lock(&self.disk).modify(DiskState::evict);
     }
 
-    pub(super) fn make_own_name_durable(&self) {
-        lock(&self.disk).change(|files| files.is_own_name_durable = true);
+    pub(super) fn make_folder_durable(&self) {
+        lock(&self.disk).modify(|state| state.is_folder_durable = true);
     }
 
     /// Replaces the contents.
     pub fn replace(&self, image: Image) {
-        lock(&self.disk).replace(Files::of(image));
+        lock(&self.disk).replace(FolderState::from_image(image));
     }
 
     /// Returns the current faults of the disk. A fault that hits once clears itself.
@@ -247,8 +253,8 @@ impl SimFolder {
         let last_write = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
         let hits_last_write = file_ids.contains(&last_write.file_id) && rng.chance(1, 3);
-        let flip_count = rng.between(1, 5);
-        for _ in 0..flip_count {
+        let damage_count = rng.between(1, 5);
+        for _ in 0..damage_count {
             let file_id = if hits_last_write {
                 Some(&last_write.file_id)
             } else {
@@ -260,36 +266,40 @@ impl SimFolder {
                 continue;
             }
             // The used part of a file is hit more often than the empty rest.
-            let last_nonzero_position = (0..content.len()).rfind(|position| content[*position] != 0);
-            let used_length = last_nonzero_position.unwrap_or(0) + 1;
-            let end = if rng.chance(3, 4) { used_length } else { content.len() };
-            let position = if hits_last_write {
+            let last_nonzero_offset = (0..content.len()).rfind(|offset| content[*offset] != 0);
+            let used_length = last_nonzero_offset.unwrap_or(0) + 1;
+            let hit_length = if rng.chance(3, 4) { used_length } else { content.len() };
+            let offset = if hits_last_write {
                 last_write.offset + below(rng, last_write.length.max(1))
             } else {
-                below(rng, end)
+                below(rng, hit_length)
             };
             // Rolls 0 to 7 name the bit that flips. With the other eight, the disk detects the damage.
             let roll = rng.below(16);
-            lock(&self.disk).change(|files| {
-                let file = files.cached_file_mut(*file_id);
-                if roll < 8 { file.flip(position, 1 << roll) } else { file.lose_sector(position) }
+            lock(&self.disk).modify(|state| {
+                let file = state.cached_file_mut(*file_id);
+                if roll < 8 { file.flip(offset, 1 << roll) } else { file.lose_sector(offset) }
             });
         }
-        flip_count
+        damage_count
     }
 
     /// Finds the newest copy of `payload` in the log, and returns the name of its segment and its offset there. Returns
-    /// `None` if that copy is in one of the last `spared_segments` segments.
+    /// `None` if that copy is in one of the last `spared_segment_count` segments.
     ///
     /// Older copies are ignored: they belong to other writes, which were truncated or moved.
-    pub(crate) fn locate(&self, payload: &[u8], spared_segments: usize) -> Option<(String, usize)> {
+    pub(crate) fn locate(&self, payload: &[u8], spared_segment_count: usize) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with(SEGMENT_PREFIX));
-        for (segments_after, (name, file_id)) in segments.rev().enumerate() {
+        for (newer_segment_count, (name, file_id)) in segments.rev().enumerate() {
             let Some(content) = image.files.get(file_id) else { continue };
-            let bytes = content.copy(0..content.len());
+            let bytes = content.copy_range(0..content.len());
             if let Some(offset) = bytes.windows(payload.len().max(1)).rposition(|window| window == payload) {
-                return if segments_after < spared_segments { None } else { Some((name.clone(), offset)) };
+                return if newer_segment_count < spared_segment_count {
+                    None
+                } else {
+                    Some((name.clone(), offset))
+                };
             }
         }
         None
@@ -300,10 +310,10 @@ impl SimFolder {
     /// If the name has passed to another file without a sync, this damages the file that durably has the name. That is
     /// the one that [`content`](Self::content) reads.
     pub(crate) fn corrupt(&self, name: &str, offset: usize) {
-        lock(&self.disk).change(|files| {
-            if let Some(file_id) = files.durable_names.get(name).or(files.visible_names.get(name)).copied() {
-                for position in offset..offset + CORRUPTED_BYTES {
-                    files.cached_file_mut(file_id).flip(position, 0xff);
+        lock(&self.disk).modify(|state| {
+            if let Some(file_id) = state.durable_names.get(name).or(state.visible_names.get(name)).copied() {
+                for byte_offset in offset..offset + CORRUPTED_BYTES {
+                    state.cached_file_mut(file_id).flip(byte_offset, 0xff);
                 }
             }
         });
@@ -311,9 +321,9 @@ impl SimFolder {
 
     /// Makes the sector with this byte of a file unreadable, if the file exists.
     pub(crate) fn lose_sector(&self, name: &str, offset: usize) {
-        lock(&self.disk).change(|files| {
-            if let Some(file_id) = files.visible_names.get(name).copied() {
-                files.cached_file_mut(file_id).lose_sector(offset);
+        lock(&self.disk).modify(|state| {
+            if let Some(file_id) = state.visible_names.get(name).copied() {
+                state.cached_file_mut(file_id).lose_sector(offset);
             }
         });
     }
@@ -321,24 +331,24 @@ impl SimFolder {
     /// Returns the durable content of a file.
     pub(crate) fn content(&self, name: &str) -> Option<Bytes> {
         let image = self.image();
-        image.files.get(image.names.get(name)?).map(|content| content.copy(0..content.len()))
+        image.files.get(image.names.get(name)?).map(|content| content.copy_range(0..content.len()))
     }
 
     /// Replaces the prefix `from` of all names by `to`, in one atomic change.
     pub(crate) fn rename_prefix(&self, from: &str, to: &str) -> io::Result<()> {
-        self.submit(FileOperation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
+        self.submit(Operation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
     }
 
     /// Checks whether a file exists.
     pub(crate) fn has(&self, name: &str) -> bool {
-        lock(&self.disk).now().visible_names.contains_key(name)
+        lock(&self.disk).current().visible_names.contains_key(name)
     }
 
-    /// Lets the files grow by only `free_space` bytes from now on. `None` lifts the limit. Deleting a file frees space.
-    pub(crate) fn limit_free_space(&self, free_space: Option<u64>) {
-        let free_space = free_space.and_then(|free_space| usize::try_from(free_space).ok());
+    /// Lets the files grow by only `free_bytes` bytes from now on. `None` lifts the limit. Deleting a file frees space.
+    pub(crate) fn limit_free_space(&self, free_bytes: Option<u64>) {
+        let free_bytes = free_bytes.and_then(|free_bytes| usize::try_from(free_bytes).ok());
         lock(&self.space).capacity =
-            free_space.map(|free_space| lock(&self.disk).now().used_bytes() + free_space);
+            free_bytes.map(|free_bytes| lock(&self.disk).current().used_bytes() + free_bytes);
     }
 
     /// Lifts the [`limit_free_space`](Self::limit_free_space) for one action.
@@ -352,7 +362,7 @@ impl SimFolder {
     /// Returns the number of the segment that a log writes to.
     pub(crate) fn current_segment(&self) -> Option<u64> {
         let segment_number = |name: &String| u64::from_str_radix(name.strip_prefix(SEGMENT_PREFIX)?, 16).ok();
-        lock(&self.disk).now().visible_names.keys().rev().find_map(segment_number)
+        lock(&self.disk).current().visible_names.keys().rev().find_map(segment_number)
     }
 
     pub(super) fn set_capacity(&self, bytes: usize) {
@@ -363,7 +373,7 @@ impl SimFolder {
     pub(super) fn allocate_for_device(&self, bytes: usize) -> io::Result<()> {
         let disk = lock(&self.disk);
         let mut space = lock(&self.space);
-        space.admit(disk.now(), bytes)?;
+        space.check_room_for(disk.current(), bytes)?;
         space.device_bytes += bytes;
         Ok(())
     }
@@ -382,16 +392,16 @@ impl SimFolder {
     }
 
     /// Locks the disk, unless the process of this handle has ended.
-    fn lock_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+    fn lock_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<FolderState>>> {
         let disk = lock(&self.disk);
-        if disk.ended == self.ended_processes_at_attach {
+        if disk.ended_process_count == self.ended_processes_at_attach {
             Ok(disk)
         } else {
             Err(io::Error::other("the process has ended"))
         }
     }
 
-    fn lock_readable_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+    fn lock_readable_disk(&self) -> io::Result<MutexGuard<'_, BusyDisk<FolderState>>> {
         let disk = self.lock_disk()?;
         if disk.disk_faults.is_unreadable {
             Err(io::Error::other("the disk cannot be read"))
@@ -401,19 +411,19 @@ impl SimFolder {
     }
 
     /// Passes an operation to the disk, unless the disk is full. A fault may misdirect a write.
-    fn submit(&self, mut operation: FileOperation) -> io::Result<()> {
+    fn submit(&self, mut operation: Operation) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let FileOperation::Write { file_id, offset, bytes } = &operation {
-            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file_id));
-            lock(&self.space).admit(disk.now(), growth)?;
+        if let Operation::Write { file_id, offset, bytes } = &operation {
+            let extra_bytes = (offset + bytes.len()).saturating_sub(disk.current().length(*file_id));
+            lock(&self.space).check_room_for(disk.current(), extra_bytes)?;
         }
-        if let FileOperation::Write { file_id, offset, .. } = &mut operation
+        if let Operation::Write { file_id, offset, .. } = &mut operation
             && let Some(sectors) = disk.disk_faults.misdirects_by
         {
-            let length = disk.now().length(*file_id);
+            let length = disk.current().length(*file_id);
             let shift = to_usize(sectors) * SECTOR_BYTES;
             // The offset wraps around at the end of the file. In an empty file it is 0.
             *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
@@ -426,8 +436,8 @@ impl SimFolder {
     /// Carries out `on_success`. If a fault fails the sync, carries out what `on_failure` returns instead.
     fn sync_or_fail(
         &self,
-        on_success: FileOperation,
-        on_failure: impl FnOnce(DiskFaults) -> Option<FileOperation>,
+        on_success: Operation,
+        on_failure: impl FnOnce(DiskFaults) -> Option<Operation>,
     ) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
         if disk.disk_faults.fails_next_sync {
@@ -446,11 +456,11 @@ impl Image {
     /// Returns all files with their names.
     pub(crate) fn to_files(&self) -> Vec<(String, Vec<u8>)> {
         let files = self.names.iter().filter_map(|(name, file)| Some((name.clone(), self.files.get(file)?)));
-        files.map(|(name, file)| (name, file.copy(0..file.len()).into())).collect()
+        files.map(|(name, file)| (name, file.copy_range(0..file.len()).into())).collect()
     }
 
     /// Creates an image of these files.
-    pub(crate) fn of_files(files: Vec<(String, Vec<u8>)>) -> Image {
+    pub(crate) fn from_files(files: Vec<(String, Vec<u8>)>) -> Image {
         let mut image = Image::default();
         for (file_id, (name, bytes)) in (1..).zip(files) {
             image.names.insert(name, file_id);
@@ -465,17 +475,20 @@ impl Image {
     }
 }
 
-impl Files {
-    fn of(image: Image) -> Files {
+impl FolderState {
+    fn from_image(image: Image) -> FolderState {
         let Image { names, files } = image;
-        Files {
-            is_own_name_durable: !names.is_empty(),
+        FolderState {
+            is_folder_durable: !names.is_empty(),
             visible_names: Arc::new(names.clone()),
             durable_names: Arc::new(names),
             unsynced_name_changes: Vec::new(),
             pinned_file_ids: Vec::new(),
             last_file_id: files.keys().last().copied().unwrap_or(0),
-            files: files.into_iter().map(|(file_id, content)| (file_id, CachedFile::of(content))).collect(),
+            files: files
+                .into_iter()
+                .map(|(file_id, content)| (file_id, CachedFile::from_durable(content)))
+                .collect(),
             last_write: Extent::default(),
         }
     }
@@ -484,12 +497,12 @@ impl Files {
         let named_files = self
             .durable_names
             .values()
-            .filter_map(|file| Some((*file, self.files.get(file)?.disk().clone())));
+            .filter_map(|file_id| Some((*file_id, self.files.get(file_id)?.durable().clone())));
         Image { names: Names::clone(&self.durable_names), files: named_files.collect() }
     }
 
     fn length(&self, file_id: u64) -> usize {
-        self.files.get(&file_id).map_or(0, |file| file.seen().len())
+        self.files.get(&file_id).map_or(0, |file| file.visible().len())
     }
 
     /// Returns the length of all files that have a name.
@@ -522,12 +535,12 @@ fn apply_name_change(names: &mut Arc<Names>, change: &NameChange) {
     }
 }
 
-impl Contents for Files {
+impl DiskState for FolderState {
     type Command = Change;
 
     fn apply(&mut self, Change(operation): &Change) {
         match operation {
-            FileOperation::Name(change) => {
+            Operation::Name(change) => {
                 if let NameChange::Add(_, file_id) = change {
                     self.last_file_id = *file_id;
                     self.files.insert(*file_id, CachedFile::default());
@@ -535,7 +548,7 @@ impl Contents for Files {
                 apply_name_change(&mut self.visible_names, change);
                 self.unsynced_name_changes.push(change.clone());
             }
-            FileOperation::SyncNames => {
+            Operation::SyncNames => {
                 for change in self.unsynced_name_changes.drain(..) {
                     apply_name_change(&mut self.durable_names, &change);
                 }
@@ -543,36 +556,34 @@ impl Contents for Files {
                     BTreeSet::from_iter(self.visible_names.values().chain(&self.pinned_file_ids).copied());
                 self.files.retain(|file_id, _| live_file_ids.contains(file_id));
             }
-            FileOperation::SyncOwnName => self.is_own_name_durable = true,
-            FileOperation::Write { file_id, offset, bytes } => {
+            Operation::SyncParent => self.is_folder_durable = true,
+            Operation::Write { file_id, offset, bytes } => {
                 self.last_write = Extent { file_id: *file_id, offset: *offset, length: bytes.len() };
                 self.cached_file_mut(*file_id).write(*offset, bytes);
             }
-            FileOperation::SetLength { file_id, length } => {
-                self.cached_file_mut(*file_id).set_length(*length)
-            }
-            FileOperation::SyncFile { file_id } => self.cached_file_mut(*file_id).sync(),
-            FileOperation::FailSync { file_id, drops_pages } => {
+            Operation::SetLength { file_id, length } => self.cached_file_mut(*file_id).set_length(*length),
+            Operation::SyncFile { file_id } => self.cached_file_mut(*file_id).sync(),
+            Operation::FailedSync { file_id, drops_pages } => {
                 self.cached_file_mut(*file_id).fail_sync(*drops_pages)
             }
         }
     }
 
-    fn apply_some(&mut self, Change(operation): &Change, rng: &mut Stream) {
-        if let FileOperation::Write { file_id, offset, bytes } = operation {
-            self.cached_file_mut(*file_id).write_some(*offset, bytes, rng);
+    fn apply_partially(&mut self, Change(operation): &Change, rng: &mut Stream) {
+        if let Operation::Write { file_id, offset, bytes } = operation {
+            self.cached_file_mut(*file_id).write_partially(*offset, bytes, rng);
         }
     }
 
-    fn sectors(Change(operation): &Change) -> u64 {
+    fn sector_count(Change(operation): &Change) -> u64 {
         match operation {
-            FileOperation::Write { bytes, .. } => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
-            FileOperation::Name(_)
-            | FileOperation::SyncNames
-            | FileOperation::SyncOwnName
-            | FileOperation::SetLength { .. }
-            | FileOperation::SyncFile { .. }
-            | FileOperation::FailSync { .. } => 0,
+            Operation::Write { bytes, .. } => to_u64(bytes.len().div_ceil(SECTOR_BYTES)),
+            Operation::Name(_)
+            | Operation::SyncNames
+            | Operation::SyncParent
+            | Operation::SetLength { .. }
+            | Operation::SyncFile { .. }
+            | Operation::FailedSync { .. } => 0,
         }
     }
 
@@ -584,9 +595,9 @@ impl Contents for Files {
 
     fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
         let keeps_unsynced_folder = rng.chance(1, 2);
-        let loses_folder = !self.is_own_name_durable && (cut == Cut::Lost || !keeps_unsynced_folder);
+        let loses_folder = !self.is_folder_durable && (cut == Cut::Lost || !keeps_unsynced_folder);
         if loses_folder {
-            *self = Files { last_file_id: self.last_file_id, ..Files::default() };
+            *self = FolderState { last_file_id: self.last_file_id, ..FolderState::default() };
             return Loss::default();
         }
         let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
@@ -609,41 +620,41 @@ impl Folder for SimFolder {
     type File = SimFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.lock_readable_disk()?.now().visible_names.keys().cloned().collect())
+        Ok(self.lock_readable_disk()?.current().visible_names.keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let file_id = self.lock_readable_disk()?.now().visible_names.get(name).copied();
+        let file_id = self.lock_readable_disk()?.current().visible_names.get(name).copied();
         let file_id = file_id.ok_or(io::ErrorKind::NotFound)?;
         Ok(SimFile { folder: self.clone(), file_id, is_pinned: false })
     }
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
-        let file_id = self.lock_disk()?.now().last_file_id + 1;
-        self.submit(FileOperation::Name(NameChange::Add(name.to_owned(), file_id)))?;
+        let file_id = self.lock_disk()?.current().last_file_id + 1;
+        self.submit(Operation::Name(NameChange::Add(name.to_owned(), file_id)))?;
         Ok(SimFile { folder: self.clone(), file_id, is_pinned: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.submit(FileOperation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
+        self.submit(Operation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.submit(FileOperation::Name(NameChange::Remove(name.to_owned())))
+        self.submit(Operation::Name(NameChange::Remove(name.to_owned())))
     }
 
     fn sync(&self) -> io::Result<()> {
         // A failure changes nothing: the unsynced names are still in the journal, so a later sync can succeed.
-        self.sync_or_fail(FileOperation::SyncNames, |_| None)
+        self.sync_or_fail(Operation::SyncNames, |_| None)
     }
 
     fn sync_name(&self) -> io::Result<()> {
-        self.sync_or_fail(FileOperation::SyncOwnName, |_| None)
+        self.sync_or_fail(Operation::SyncParent, |_| None)
     }
 
     fn free_bytes(&self) -> Option<u64> {
         let disk = lock(&self.disk);
-        Some(lock(&self.space).free_bytes(disk.now()).map_or(u64::MAX, to_u64))
+        Some(lock(&self.space).free_bytes(disk.current()).map_or(u64::MAX, to_u64))
     }
 
     fn place(&self) -> String {
@@ -658,7 +669,7 @@ impl Folder for SimFolder {
 impl SimFile {
     /// Keeps the content while this handle exists, even if the file is removed or replaced.
     pub(crate) fn keep_after_unlink(mut self) -> SimFile {
-        lock(&self.folder.disk).change(|files| files.pinned_file_ids.push(self.file_id));
+        lock(&self.folder.disk).modify(|state| state.pinned_file_ids.push(self.file_id));
         self.is_pinned = true;
         self
     }
@@ -669,16 +680,18 @@ impl SimFile {
     ///
     /// The fault of the disk.
     pub fn set_length(&mut self, length: u64) -> io::Result<()> {
-        self.folder.submit(FileOperation::SetLength { file_id: self.file_id, length: to_usize(length) })
+        self.folder.submit(Operation::SetLength { file_id: self.file_id, length: to_usize(length) })
     }
 }
 
 impl Drop for SimFile {
     fn drop(&mut self) {
         if self.is_pinned {
-            lock(&self.folder.disk).change(|files| {
-                if let Some(position) = files.pinned_file_ids.iter().position(|file| *file == self.file_id) {
-                    files.pinned_file_ids.swap_remove(position);
+            lock(&self.folder.disk).modify(|state| {
+                if let Some(position) =
+                    state.pinned_file_ids.iter().position(|file_id| *file_id == self.file_id)
+                {
+                    state.pinned_file_ids.swap_remove(position);
                 }
             });
         }
@@ -688,26 +701,26 @@ impl Drop for SimFile {
 impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
         let disk = self.folder.lock_disk()?;
-        let length = disk.now().length(self.file_id);
+        let length = disk.current().length(self.file_id);
         Ok(to_u64(length))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let disk = self.folder.lock_readable_disk()?;
         let start = to_usize(offset);
-        let Some(file) = disk.now().files.get(&self.file_id) else {
+        let Some(file) = disk.current().files.get(&self.file_id) else {
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         };
         if !file.is_readable(start, buffer.len()) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let is_within_file = file.seen().read(start, buffer);
+        let is_within_file = file.visible().read(start, buffer);
         if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = to_usize(offset);
-        self.folder.submit(FileOperation::Write {
+        self.folder.submit(Operation::Write {
             file_id: self.file_id,
             offset,
             bytes: Bytes::copy_from_slice(bytes),
@@ -716,8 +729,8 @@ impl FileBytes for SimFile {
 
     fn sync(&mut self) -> io::Result<()> {
         let file_id = self.file_id;
-        self.folder.sync_or_fail(FileOperation::SyncFile { file_id }, |disk_faults| {
-            Some(FileOperation::FailSync { file_id, drops_pages: disk_faults.drops_pages })
+        self.folder.sync_or_fail(Operation::SyncFile { file_id }, |disk_faults| {
+            Some(Operation::FailedSync { file_id, drops_pages: disk_faults.drops_pages })
         })
     }
 }
@@ -767,7 +780,7 @@ mod tests {
         drop(store);
         disk.settle();
         let file = *disk.image().names.iter().find(|(name, _)| name.starts_with("log-")).unwrap().1;
-        lock(&disk.disk).change(|files| files.cached_file_mut(file).lose_sector(4096));
+        lock(&disk.disk).modify(|files| files.cached_file_mut(file).lose_sector(4096));
         let (_, durable) = open_or_quarantine(&disk.attach(), open).unwrap();
         assert_eq!(durable.standing, FormationState::Damaged);
     }

@@ -42,14 +42,14 @@ pub fn recover(
     wall_clock: WallSeconds,
 ) -> Result<SurvivorState, BackupError> {
     let durable = storage.recover()?;
-    let survivor = durable.survive_at(owner.node, wall_clock)?;
-    storage.write(&survivor.batch)?;
-    let holdings = survivor.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
+    let recovery = durable.survive_at(owner.node, wall_clock)?;
+    storage.write(&recovery.batch)?;
+    let holdings = recovery.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
     Ok(SurvivorState { durable, holdings })
 }
 
 /// Number of damaged copies of a backup that are tried before a restore.
-const DAMAGED_COPIES: usize = 4;
+const DAMAGED_COPY_COUNT: usize = 4;
 
 /// Size of the segments into which a damaged copy is restored.
 const SEGMENT_BYTES: u64 = 32 * 1024;
@@ -70,7 +70,7 @@ pub fn power_loss() -> (Cut, Stream) {
 /// # Errors
 ///
 /// The error that the operator gets.
-pub fn copy(
+pub fn back_up(
     storage: &mut dyn Storage,
     machine: &mut dyn StateMachine,
     owner: &Owner,
@@ -87,7 +87,7 @@ pub fn copy(
     Ok(OfflineBackup { durable, file })
 }
 
-/// Opens and checks a backup, and passes it to `write`, which restores it to a disk.
+/// Opens and checks a backup, and passes it to `write_to_disk`, which restores it to a disk.
 ///
 /// # Errors
 ///
@@ -97,23 +97,27 @@ pub fn restore(
     offline_backup: &OfflineBackup,
     database: Option<&Stored>,
     wall_clock: WallSeconds,
-    write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
+    write_to_disk: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<SurvivorState, BackupError> {
-    reject_damaged_copies(owner, offline_backup, wall_clock);
+    assert_damaged_copies_are_rejected(owner, offline_backup, wall_clock);
     let mut backup = Backup::open(&offline_backup.file[..], owner)?.at(wall_clock);
     if let Some(database) = database {
         backup = backup.with_database(database);
     }
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
-    write(backup)?;
+    write_to_disk(backup)?;
     Ok(SurvivorState { durable: offline_backup.durable.clone(), holdings })
 }
 
 /// Checks that copies of a backup with one flipped bit cannot be restored.
-fn reject_damaged_copies(owner: &Owner, offline_backup: &OfflineBackup, wall_clock: WallSeconds) {
+fn assert_damaged_copies_are_rejected(
+    owner: &Owner,
+    offline_backup: &OfflineBackup,
+    wall_clock: WallSeconds,
+) {
     let mut rng = Seed::new(wall_clock.0.into()).stream("damaged backups", 0);
-    for _ in 0..DAMAGED_COPIES {
+    for _ in 0..DAMAGED_COPY_COUNT {
         let mut file = offline_backup.file.clone();
         let offset = rng.below(to_u64(file.len()));
         file[to_usize(offset)] ^= 1 << rng.below(8);

@@ -23,9 +23,9 @@ use crate::kit::runtime::choice::below;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CachedFile {
     /// Contents as processes see them.
-    seen: Content,
+    visible: Content,
     /// Contents that survive a power loss.
-    disk: Content,
+    durable: Content,
     /// Changes since the last sync, in order.
     dirty_changes: Vec<Change>,
     /// Pages that the system takes for clean although their sync has failed.
@@ -39,23 +39,23 @@ enum Change {
     /// Writes these bytes at this offset.
     Write(usize, Bytes),
     /// Sets the length of the file.
-    Length(usize),
+    SetLength(usize),
 }
 
 impl CachedFile {
     /// Creates a file that is fully on the disk.
-    pub fn of(content: Content) -> CachedFile {
-        CachedFile { disk: content.clone(), seen: content, ..CachedFile::default() }
+    pub fn from_durable(content: Content) -> CachedFile {
+        CachedFile { durable: content.clone(), visible: content, ..CachedFile::default() }
     }
 
     /// Returns the contents as processes see them.
-    pub fn seen(&self) -> &Content {
-        &self.seen
+    pub fn visible(&self) -> &Content {
+        &self.visible
     }
 
     /// Returns the contents that survive a power loss.
-    pub fn disk(&self) -> &Content {
-        &self.disk
+    pub fn durable(&self) -> &Content {
+        &self.durable
     }
 
     /// Makes the disk unable to read the sector with this byte, until it is written again.
@@ -74,28 +74,29 @@ impl CachedFile {
         // A disk replaces a bad sector when it is written.
         let sectors = offset / SECTOR_BYTES..(offset + bytes.len()).div_ceil(SECTOR_BYTES);
         self.bad_sectors.retain(|sector| !sectors.contains(sector));
-        self.seen.write(offset, bytes);
-        let mut begin = offset;
-        let mut end = offset + bytes.len();
+        self.visible.write(offset, bytes);
+        let mut dirty_start = offset;
+        let mut dirty_end = offset + bytes.len();
         // A write to a stale page makes the whole page dirty again.
-        let pages = begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
+        let pages = dirty_start / PAGE_BYTES..dirty_end.div_ceil(PAGE_BYTES);
         for page in pages {
             let was_stale = self.stale_pages.remove(&page);
             if was_stale {
-                begin = begin.min(page * PAGE_BYTES);
-                end = end.max((page + 1) * PAGE_BYTES).min(self.seen.len());
+                dirty_start = dirty_start.min(page * PAGE_BYTES);
+                dirty_end = dirty_end.max((page + 1) * PAGE_BYTES).min(self.visible.len());
             }
         }
-        let covers_stale_pages = (begin, end) != (offset, offset + bytes.len());
-        let dirty_bytes = if covers_stale_pages { self.seen.copy(begin..end) } else { bytes.clone() };
-        self.dirty_changes.push(Change::Write(begin, dirty_bytes));
+        let covers_stale_pages = (dirty_start, dirty_end) != (offset, offset + bytes.len());
+        let dirty_bytes =
+            if covers_stale_pages { self.visible.copy_range(dirty_start..dirty_end) } else { bytes.clone() };
+        self.dirty_changes.push(Change::Write(dirty_start, dirty_bytes));
     }
 
     /// Writes only some of the pages, because the process is killed during the write.
-    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
+    pub fn write_partially(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
         let page_count = below(rng, bytes.len().div_ceil(PAGE_BYTES) + 1);
-        let end = (offset / PAGE_BYTES + page_count) * PAGE_BYTES;
-        let copied_bytes = end.saturating_sub(offset).min(bytes.len());
+        let copied_end = (offset / PAGE_BYTES + page_count) * PAGE_BYTES;
+        let copied_bytes = copied_end.saturating_sub(offset).min(bytes.len());
         if copied_bytes > 0 {
             self.write(offset, &bytes.slice(..copied_bytes));
         }
@@ -103,19 +104,19 @@ impl CachedFile {
 
     /// Sets the length of the file. New bytes are zero.
     pub fn set_length(&mut self, length: usize) {
-        self.seen.set_length(length);
-        self.dirty_changes.push(Change::Length(length));
+        self.visible.set_length(length);
+        self.dirty_changes.push(Change::SetLength(length));
     }
 
     /// Writes all changes to the disk.
     pub fn sync(&mut self) {
         let dirty_changes = core::mem::take(&mut self.dirty_changes);
         if self.stale_pages.is_empty() {
-            self.disk = self.seen.clone();
+            self.durable = self.visible.clone();
         } else {
             // The stale pages are visible, but no sync writes them.
             for change in dirty_changes.iter() {
-                apply(&mut self.disk, change);
+                apply_change(&mut self.durable, change);
             }
         }
     }
@@ -126,14 +127,14 @@ impl CachedFile {
     pub fn fail_sync(&mut self, drops_pages: bool) {
         let lost_changes = core::mem::take(&mut self.dirty_changes);
         if drops_pages {
-            self.seen = self.disk.clone();
+            self.visible = self.durable.clone();
             self.stale_pages = BTreeSet::new();
             return;
         }
         for change in lost_changes {
             let (begin, end) = match change {
                 Change::Write(offset, bytes) => (offset, offset + bytes.len()),
-                Change::Length(length) => (self.disk.len().min(length), self.disk.len().max(length)),
+                Change::SetLength(length) => (self.durable.len().min(length), self.durable.len().max(length)),
             };
             self.stale_pages.extend(begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
         }
@@ -144,9 +145,9 @@ impl CachedFile {
         if self.stale_pages.is_empty() {
             return;
         }
-        self.seen = self.disk.clone();
+        self.visible = self.durable.clone();
         for change in &self.dirty_changes {
-            apply(&mut self.seen, change);
+            apply_change(&mut self.visible, change);
         }
         self.stale_pages.clear();
     }
@@ -159,13 +160,13 @@ impl CachedFile {
             let Change::Write(offset, bytes) = &change else {
                 // A change of the length survives whole or not at all.
                 if cut != Cut::Lost && change_survives {
-                    apply(&mut self.disk, &change);
+                    apply_change(&mut self.durable, &change);
                 }
                 continue;
             };
-            for begin in (0..bytes.len()).step_by(SECTOR_BYTES) {
-                let sector = bytes.slice(begin..bytes.len().min(begin + SECTOR_BYTES));
-                loss.written += 1;
+            for sector_start in (0..bytes.len()).step_by(SECTOR_BYTES) {
+                let sector = bytes.slice(sector_start..bytes.len().min(sector_start + SECTOR_BYTES));
+                loss.unsynced_sectors += 1;
                 let survives = match cut {
                     Cut::Killed => true,
                     Cut::Lost => false,
@@ -173,28 +174,28 @@ impl CachedFile {
                     Cut::Torn => rng.chance(1, 2),
                 };
                 if survives {
-                    self.disk.write(offset + begin, &sector);
+                    self.durable.write(offset + sector_start, &sector);
                 } else {
-                    loss.lost += 1;
+                    loss.lost_sectors += 1;
                 }
             }
         }
-        self.seen = self.disk.clone();
+        self.visible = self.durable.clone();
         self.stale_pages = BTreeSet::new();
         loss
     }
 
     /// Flips the bits of `bit_mask` in one byte, on the disk and in memory.
     pub fn flip(&mut self, offset: usize, bit_mask: u8) {
-        self.disk.flip(offset, bit_mask);
-        self.seen.flip(offset, bit_mask);
+        self.durable.flip(offset, bit_mask);
+        self.visible.flip(offset, bit_mask);
     }
 }
 
-fn apply(content: &mut Content, change: &Change) {
+fn apply_change(content: &mut Content, change: &Change) {
     match change {
         Change::Write(offset, dirty_bytes) => content.write(*offset, dirty_bytes),
-        Change::Length(length) => content.set_length(*length),
+        Change::SetLength(length) => content.set_length(*length),
     }
 }
 
@@ -211,31 +212,31 @@ mod tests {
     #[test]
     fn data_of_a_failed_sync_never_reaches_the_disk() {
         for drops_pages in [false, true] {
-            let mut file = CachedFile::of(vec![1; PAGE_BYTES].into());
+            let mut file = CachedFile::from_durable(vec![1; PAGE_BYTES].into());
             file.write(0, &Bytes::from_static(&[2]));
             file.fail_sync(drops_pages);
             file.sync();
             let expected = if drops_pages { 1 } else { 2 };
-            assert_eq!((file.seen()[0], file.disk()[0]), (expected, 1));
+            assert_eq!((file.visible()[0], file.durable()[0]), (expected, 1));
             lose_power(&mut file);
-            assert_eq!(file.seen()[0], 1);
+            assert_eq!(file.visible()[0], 1);
         }
     }
 
     #[test]
     fn rewritten_page_is_synced_completely() {
-        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
+        let mut file = CachedFile::from_durable(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &vec![2; 2 * PAGE_BYTES].into());
         file.fail_sync(false);
         file.write(100, &Bytes::from_static(&[3]));
         file.sync();
         lose_power(&mut file);
-        assert_eq!((file.seen()[0], file.seen()[100], file.seen()[PAGE_BYTES]), (2, 3, 1));
+        assert_eq!((file.visible()[0], file.visible()[100], file.visible()[PAGE_BYTES]), (2, 3, 1));
     }
 
     #[test]
     fn a_bad_sector_is_unreadable_until_it_is_written() {
-        let mut file = CachedFile::of(vec![1; 3 * SECTOR_BYTES].into());
+        let mut file = CachedFile::from_durable(vec![1; 3 * SECTOR_BYTES].into());
         file.lose_sector(SECTOR_BYTES + 7);
         assert!(file.is_readable(0, SECTOR_BYTES) && file.is_readable(2 * SECTOR_BYTES, 1));
         assert!(!file.is_readable(SECTOR_BYTES - 1, 2));
@@ -245,11 +246,11 @@ mod tests {
 
     #[test]
     fn pages_marked_clean_by_a_failed_sync_are_lost_on_eviction() {
-        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
+        let mut file = CachedFile::from_durable(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &Bytes::from_static(&[2]));
         file.fail_sync(false);
         file.write(PAGE_BYTES, &Bytes::from_static(&[3]));
         file.evict();
-        assert_eq!((file.seen()[0], file.seen()[PAGE_BYTES]), (1, 3));
+        assert_eq!((file.visible()[0], file.visible()[PAGE_BYTES]), (1, 3));
     }
 }

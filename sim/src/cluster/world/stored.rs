@@ -62,7 +62,7 @@ pub(super) enum InterruptedWrite {
     /// The write is durable, but the node was not notified.
     Kept,
     /// The write is lost, whole or in part. `is_typical` is set if the loss is typical for this way to end the process
-    /// (see [`Loss::shows`](crate::cluster::storage::block_device::Loss::shows)).
+    /// (see [`Loss::is_typical_of`](crate::cluster::storage::block_device::Loss::is_typical_of)).
     Lost { is_typical: bool },
 }
 
@@ -210,8 +210,8 @@ impl StoredDisk {
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
         let loss = self.medium.cut(cut, rng);
         self.store = None;
-        if loss.is_any() {
-            InterruptedWrite::Lost { is_typical: loss.shows(cut) }
+        if loss.has_lost_data() {
+            InterruptedWrite::Lost { is_typical: loss.is_typical_of(cut) }
         } else if was_writing {
             InterruptedWrite::Kept
         } else {

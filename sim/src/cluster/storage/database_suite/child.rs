@@ -42,12 +42,12 @@ impl KillPlan {
     }
 
     /// Runs the commit with this number.
-    pub(super) fn commit(&self, number: u64, commit: impl FnOnce()) {
+    pub(super) fn commit(&self, transaction: u64, commit: impl FnOnce()) {
         let started_at = Instant::now();
         IS_COMMITTING.store(true, Ordering::SeqCst);
         commit();
         IS_COMMITTING.store(false, Ordering::SeqCst);
-        if number == self.last_survived {
+        if transaction == self.last_survived {
             let interval = started_at.elapsed() * self.percent / 100;
             thread::spawn(move || {
                 loop {
@@ -62,9 +62,9 @@ impl KillPlan {
 }
 
 /// Lets a child run a test on a directory, and die in a commit after `last_survived`.
-pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, rng: &mut Stream) {
+pub(super) fn kill_in_commit(test_id: &str, path: &Path, last_survived: u64, rng: &mut Stream) {
     let percent = rivven_cluster::primitives::saturating_u32(rng.between(1, 200));
-    let plan = KillPlan { test: test.to_owned(), path: path.to_owned(), last_survived, percent };
+    let plan = KillPlan { test: test_id.to_owned(), path: path.to_owned(), last_survived, percent };
     let mut child = Command::new(env::current_exe().expect("the program has a path"));
     // The test harness names each thread after its test.
     match thread::current().name() {
@@ -77,6 +77,6 @@ pub(super) fn kill_in_commit(test: &str, path: &Path, last_survived: u64, rng: &
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.signal() == Some(Signal::KILL.as_raw()),
-        "the child process has not reached the test {test}, or has failed in it:\n{stdout}{stderr}"
+        "the child process has not reached the test {test_id}, or has failed in it:\n{stdout}{stderr}"
     );
 }

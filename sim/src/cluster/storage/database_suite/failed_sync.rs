@@ -5,7 +5,8 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::medium::Medium;
 use super::rig::{
-    Contents, DatabaseRig, SYNC, apply, committed_contents, create, history, last_commit, try_commit,
+    Contents, DatabaseRig, SYNC, apply_transaction, committed_contents, create_database, last_commit,
+    reference_history, try_commit,
 };
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::kit::runtime::choice::pick;
@@ -15,7 +16,7 @@ const DATABASE_COUNT: u64 = 40;
 const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
-const ADVICE: &str =
+const EVICTION_ADVICE: &str =
     "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";
 
 /// Checks that a restart after a failed sync loses no synced commit, neither at once nor in a later power loss.
@@ -29,12 +30,12 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
     if R::Medium::default().device().is_none() {
         return;
     }
-    let history = history::<R>(seed, PROCESS_COUNT * COMMITS_MAX);
+    let history = reference_history::<R>(seed, PROCESS_COUNT * COMMITS_MAX);
     let mut rng = Seed::new(seed).stream("failed syncs", 0);
     for _ in 0..DATABASE_COUNT {
         let medium = R::Medium::default();
-        drop(create::<R>(&medium));
-        let mut run = Run::<R> { medium, seed, history: &history, last_synced_commit: 0 };
+        drop(create_database::<R>(&medium));
+        let mut run = DatabaseRun::<R> { medium, seed, history: &history, last_synced_commit: 0 };
         for _ in 0..PROCESS_COUNT {
             run.medium.settle();
             let mut database = run.run_process(&mut rng);
@@ -56,7 +57,7 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
 }
 
 /// The processes that open one database, one after the other.
-struct Run<'a, R: DatabaseRig> {
+struct DatabaseRun<'a, R: DatabaseRig> {
     medium: R::Medium,
     seed: u64,
     /// The expected contents after each commit, by its number.
@@ -65,7 +66,7 @@ struct Run<'a, R: DatabaseRig> {
     last_synced_commit: u64,
 }
 
-impl<R: DatabaseRig> Run<'_, R> {
+impl<R: DatabaseRig> DatabaseRun<'_, R> {
     /// Opens the database and commits, until the first error. Returns the database, unless a failed sync kept it from
     /// opening.
     fn run_process(&mut self, rng: &mut Stream) -> Option<R::Database> {
@@ -73,11 +74,14 @@ impl<R: DatabaseRig> Run<'_, R> {
         let (mut database, recovered_commit) = self.open(fails_first_sync)?;
         for transaction in recovered_commit + 1..=recovered_commit + rng.below(COMMITS_MAX + 1) {
             self.set_sync_fault(false);
-            apply::<R>(&mut database, self.seed, transaction);
+            apply_transaction::<R>(&mut database, self.seed, transaction);
             let fails_sync = rng.chance(1, 3);
             self.set_sync_fault(fails_sync);
             if let Err(error) = try_commit(&mut database, transaction, SYNC) {
-                assert!(fails_sync, "after a failed sync and a restart, a commit fails ({error}); {ADVICE}");
+                assert!(
+                    fails_sync,
+                    "after a failed sync and a restart, a commit fails ({error}); {EVICTION_ADVICE}"
+                );
                 break;
             }
             self.medium.settle();
@@ -92,14 +96,16 @@ impl<R: DatabaseRig> Run<'_, R> {
         let database = match R::open(self.medium.attach()) {
             Ok(database) => database,
             Err(_) if fails_sync => return None,
-            Err(error) => panic!("after a failed sync, the database does not open ({error}); {ADVICE}"),
+            Err(error) => {
+                panic!("after a failed sync, the database does not open ({error}); {EVICTION_ADVICE}")
+            }
         };
         let recovered = committed_contents(&database);
         let recovered_commit = last_commit(&recovered);
         assert!(
             recovered_commit >= self.last_synced_commit
                 && self.history.get(to_usize(recovered_commit)) == Some(&recovered),
-            "after a failed sync, the database lacks commit {}, or the rows of commit {recovered_commit}; {ADVICE}",
+            "after a failed sync, the database lacks commit {}, or the rows of commit {recovered_commit}; {EVICTION_ADVICE}",
             self.last_synced_commit
         );
         Some((database, recovered_commit))

@@ -18,7 +18,7 @@ pub trait Medium: Default {
     fn settle(&self) {}
 
     /// Ends the process at some point since the last [`settle`](Medium::settle), before it drops its database.
-    fn cut(&self, _cut: Cut, _random: &mut Stream) {}
+    fn cut(&self, _cut: Cut, _rng: &mut Stream) {}
 
     /// Returns the medium as a new process finds it.
     fn attach(&self) -> Self;
@@ -34,14 +34,14 @@ pub trait Medium: Default {
         None::<SimFolder>
     }
 
-    /// Returns the path from which [`at`](Medium::at) opens the medium in a child process.
+    /// Returns the path from which [`from_path`](Medium::from_path) opens the medium in a child process.
     #[doc(hidden)]
     fn real_path(&self) -> Option<&Path> {
         None
     }
 
     #[doc(hidden)]
-    fn at(_path: &Path) -> Option<Self> {
+    fn from_path(_path: &Path) -> Option<Self> {
         None
     }
 }
@@ -75,7 +75,7 @@ impl Medium for Device {
 pub struct Directory {
     path: PathBuf,
     /// `None` in a child process.
-    _owner: Option<Arc<TempDir>>,
+    _temp_dir: Option<Arc<TempDir>>,
 }
 
 impl Directory {
@@ -88,7 +88,7 @@ impl Directory {
 impl Default for Directory {
     fn default() -> Directory {
         let directory = TempDir::new().expect("a temporary directory can be created");
-        Directory { path: directory.path().to_owned(), _owner: Some(Arc::new(directory)) }
+        Directory { path: directory.path().to_owned(), _temp_dir: Some(Arc::new(directory)) }
     }
 }
 
@@ -105,7 +105,7 @@ impl Medium for Directory {
         Some(&self.path)
     }
 
-    fn at(path: &Path) -> Option<Directory> {
-        Some(Directory { path: path.to_owned(), _owner: None })
+    fn from_path(path: &Path) -> Option<Directory> {
+        Some(Directory { path: path.to_owned(), _temp_dir: None })
     }
 }

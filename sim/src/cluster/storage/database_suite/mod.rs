@@ -17,13 +17,14 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, FIRST_VERSION, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply, commit, committed_contents,
-    contents, create, history, last_commit, rows_after, sync, view_of,
+    Contents, INITIAL_VERSION, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply_transaction, commit,
+    committed_contents, create_database, last_commit, read_contents, reference_history, rows_after, sync,
+    view_of,
 };
 use super::block_device::Cut;
 
 /// Number of transactions in a test.
-const TRANSACTIONS: u64 = 12;
+const TRANSACTION_COUNT: u64 = 12;
 /// Number of child processes that a test kills inside `commit`.
 const KILL_COUNT: usize = 40;
 /// Number of rows that a copy takes between two restarts.
@@ -38,11 +39,11 @@ const READ_BYTES: usize = 64 * 1024;
 /// Panics if the database violates this.
 pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
     let medium = R::Medium::default();
-    let mut database = create::<R>(&medium);
-    let history = history::<R>(seed, TRANSACTIONS);
+    let mut database = create_database::<R>(&medium);
+    let history = reference_history::<R>(seed, TRANSACTION_COUNT);
     let mut views = Vec::new();
-    for (transaction, contents_before) in (1..=TRANSACTIONS).zip(&history) {
-        apply::<R>(&mut database, seed, transaction);
+    for (transaction, contents_before) in (1..=TRANSACTION_COUNT).zip(&history) {
+        apply_transaction::<R>(&mut database, seed, transaction);
         views.push(view_of(&database));
         assert_eq!(
             committed_contents(&database),
@@ -53,7 +54,7 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
         commit(&mut database, transaction, syncs);
     }
     for (view, expected) in views.iter().zip(&history) {
-        assert_eq!(contents(view), *expected, "later commits must not change a view");
+        assert_eq!(read_contents(view), *expected, "later commits must not change a view");
     }
 }
 
@@ -66,24 +67,24 @@ pub fn views_are_isolated<R: DatabaseRig>(seed: u64) {
 ///
 /// Panics if the database violates this.
 pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
-    let test_name = format!("{} {seed}", core::any::type_name::<R>());
+    let test_id = format!("{} {seed}", core::any::type_name::<R>());
     match KillPlan::from_environment() {
-        Some(plan) if plan.test == test_name => commit_until_killed::<R>(&plan, seed),
+        Some(plan) if plan.test == test_id => commit_until_killed::<R>(&plan, seed),
         // This process is the child of another test.
         Some(_) => {}
-        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test_name, seed),
-        None => cut_inside_commits::<R>(seed),
+        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test_id, seed),
+        None => crash_inside_commits::<R>(seed),
     }
 }
 
 /// Runs in the child process: commits transactions until the parent kills it.
 fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
-    let mut database = create::<R>(&R::Medium::at(&plan.path).expect("it has a path"));
+    let mut database = create_database::<R>(&R::Medium::from_path(&plan.path).expect("it has a path"));
     // Some engines write only when they sync. In the others, nearly all kills of a synced commit would hit the wait for
     // the disk. So half of the children sync every commit.
     let always_syncs = plan.last_survived.is_multiple_of(2);
     for transaction in 1..u64::MAX {
-        apply::<R>(&mut database, seed, transaction);
+        apply_transaction::<R>(&mut database, seed, transaction);
         // All children sync transaction `last_survived - 1`, which the parent then expects to find.
         let syncs = always_syncs || transaction + 1 == plan.last_survived;
         plan.commit(transaction, || commit(&mut database, transaction, syncs));
@@ -91,37 +92,37 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
 }
 
 /// Kills child processes inside their commits, and checks the database that each has left.
-fn kill_inside_commits<R: DatabaseRig>(test_name: &str, seed: u64) {
-    let mut twin_history = Vec::new();
+fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
+    let mut history = Vec::new();
     let mut rng = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILL_COUNT {
         let medium = R::Medium::default();
-        let last_survived = rng.between(2, TRANSACTIONS);
-        child::kill_in_commit(test_name, medium.real_path().expect("it has a path"), last_survived, &mut rng);
+        let last_survived = rng.between(2, TRANSACTION_COUNT);
+        child::kill_in_commit(test_id, medium.real_path().expect("it has a path"), last_survived, &mut rng);
         let (recovered_commit, recovered) = reopen::<R>(&medium);
-        if to_usize(recovered_commit) >= twin_history.len() {
-            twin_history = history::<R>(seed, recovered_commit + TRANSACTIONS);
+        if to_usize(recovered_commit) >= history.len() {
+            history = reference_history::<R>(seed, recovered_commit + TRANSACTION_COUNT);
         }
         let last_synced_commit = last_survived - 1;
-        check_after_crash(recovered_commit, &recovered, &twin_history, last_synced_commit, Cut::Killed);
+        check_after_crash(recovered_commit, &recovered, &history, last_synced_commit, Cut::Killed);
     }
 }
 
 /// Crashes a simulated disk in each way during each commit, and checks the database that is left.
-fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
-    let history = history::<R>(seed, TRANSACTIONS);
+fn crash_inside_commits<R: DatabaseRig>(seed: u64) {
+    let history = reference_history::<R>(seed, TRANSACTION_COUNT);
     let mut rng = Seed::new(seed).stream("crashes", 0);
     let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
     for (last_transaction, cut) in
-        (1..=TRANSACTIONS).flat_map(|last_transaction| cuts.map(|cut| (last_transaction, cut)))
+        (1..=TRANSACTION_COUNT).flat_map(|last_transaction| cuts.map(|cut| (last_transaction, cut)))
     {
         let medium = R::Medium::default();
-        let mut database = create::<R>(&medium);
+        let mut database = create_database::<R>(&medium);
         let mut last_synced_commit = 0;
         for transaction in 1..=last_transaction {
             medium.settle();
             let syncs = rng.chance(1, 2);
-            apply::<R>(&mut database, seed, transaction);
+            apply_transaction::<R>(&mut database, seed, transaction);
             commit(&mut database, transaction, syncs);
             // The crash may interrupt the last commit, even if that syncs.
             if syncs && transaction < last_transaction {
@@ -129,7 +130,7 @@ fn cut_inside_commits<R: DatabaseRig>(seed: u64) {
             }
         }
         // The next transaction is open at the crash.
-        apply::<R>(&mut database, seed, last_transaction + 1);
+        apply_transaction::<R>(&mut database, seed, last_transaction + 1);
         medium.cut(cut, &mut rng);
         drop(database);
         let (recovered_commit, recovered) = reopen::<R>(&medium);
@@ -176,36 +177,36 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
     if copy.copy_method() == CopyMethod::File {
-        install(&mut copy, &copy_medium, &[]);
+        install_as_file(&mut copy, &copy_medium, &[]);
         assert_eq!(
-            contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: FIRST_VERSION }),
+            read_contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: INITIAL_VERSION }),
             Contents::default(),
             "an empty file is a new database"
         );
-        let expected = contents(&view);
+        let expected = read_contents(&view);
         // A later commit must not show in the file of the view. The copy repeats it below.
-        apply::<R>(&mut original, seed, TRANSACTIONS + 1);
-        commit(&mut original, TRANSACTIONS + 1, SYNC);
-        install(&mut copy, &copy_medium, &file_of(&view));
+        apply_transaction::<R>(&mut original, seed, TRANSACTION_COUNT + 1);
+        commit(&mut original, TRANSACTION_COUNT + 1, SYNC);
+        install_as_file(&mut copy, &copy_medium, &read_view_file(&view));
         assert_eq!(
             committed_contents(&copy),
             expected,
             "the file must have the rows and the journal of its view"
         );
-        apply::<R>(&mut copy, seed, TRANSACTIONS + 1);
-        commit(&mut copy, TRANSACTIONS + 1, NO_SYNC);
+        apply_transaction::<R>(&mut copy, seed, TRANSACTION_COUNT + 1);
+        commit(&mut copy, TRANSACTION_COUNT + 1, NO_SYNC);
     } else {
         copy = copy_rows::<R>(&view, copy, &copy_medium);
     }
-    for transaction in TRANSACTIONS + 2..=2 * TRANSACTIONS {
+    for transaction in TRANSACTION_COUNT + 2..=2 * TRANSACTION_COUNT {
         assert_eq!(
             committed_contents(&copy).rows,
             committed_contents(&original).rows,
             "a copy must have the rows of the original"
         );
-        let copy_answers = apply::<R>(&mut copy, seed, transaction);
+        let copy_answers = apply_transaction::<R>(&mut copy, seed, transaction);
         commit(&mut copy, transaction, NO_SYNC);
-        let original_answers = apply::<R>(&mut original, seed, transaction);
+        let original_answers = apply_transaction::<R>(&mut original, seed, transaction);
         commit(&mut original, transaction, NO_SYNC);
         assert_eq!(
             copy_answers, original_answers,
@@ -215,10 +216,10 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
 }
 
 fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
-    let mut database = create::<R>(medium);
-    for transaction in 1..=TRANSACTIONS {
-        apply::<R>(&mut database, seed, transaction);
-        let syncs = transaction == TRANSACTIONS;
+    let mut database = create_database::<R>(medium);
+    for transaction in 1..=TRANSACTION_COUNT {
+        apply_transaction::<R>(&mut database, seed, transaction);
+        let syncs = transaction == TRANSACTION_COUNT;
         commit(&mut database, transaction, syncs);
     }
     database
@@ -228,7 +229,7 @@ fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
 fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium: &R::Medium) -> R::Database {
     let version = view.version;
     // A restore first resets the database to a new one, and then clears it for the version of the rows.
-    copy.clear_as(FIRST_VERSION)
+    copy.clear_as(INITIAL_VERSION)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
     copy.commit(&[], NO_SYNC).expect(NO_FAULT);
@@ -240,7 +241,7 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
         "`clear` must delete all rows and the journal"
     );
     let mut copied_rows = Rows::new();
-    let all_rows = contents(view).rows;
+    let all_rows = read_contents(view).rows;
     assert!(all_rows.len() > 1, "the commands must create several rows");
     while copied_rows.len() < all_rows.len() {
         let last_key = copied_rows.last().map(|(key, _)| &key[..]);
@@ -260,7 +261,7 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
     copy
 }
 
-fn file_of(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
+fn read_view_file(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
     let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
         view.read_file(offset, buffer).expect(NO_FAULT);
@@ -269,7 +270,7 @@ fn file_of(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
 }
 
 /// Writes `bytes` to a file, as if a node had received them, and installs that file as the database.
-fn install(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
+fn install_as_file(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
     const NAME: &str = "state.copy";
     let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");
     let mut file = folder.create(NAME).expect(NO_FAULT);
@@ -289,7 +290,7 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
         let old_contents = committed_contents(&database);
         medium.settle();
         if database.copy_method() == CopyMethod::File {
-            install(&mut database, &medium, &file_of(view));
+            install_as_file(&mut database, &medium, &read_view_file(view));
         } else {
             database.clear_as(view.version).expect(NO_FAULT);
             sync(&mut database);

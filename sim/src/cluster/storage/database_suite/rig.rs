@@ -16,12 +16,12 @@ pub(super) const SYNC: bool = true;
 pub(super) const NO_SYNC: bool = false;
 
 /// Version of the rows of a new database.
-pub(super) const FIRST_VERSION: u16 = 1;
+pub(super) const INITIAL_VERSION: u16 = 1;
 
 /// Each transaction has this many log indexes: up to four for its commands, and the last one for its other calls.
 const INDEXES_PER_TRANSACTION: u64 = 10;
 /// Number of records that the journal keeps.
-const RECORDS_KEPT: u64 = 3;
+const JOURNAL_LENGTH_MAX: u64 = 3;
 
 /// Distance between the numbers of two records in the journal, so that they differ in several bytes.
 const RECORD_STRIDE: u64 = 255;
@@ -72,21 +72,21 @@ pub(super) fn view_of(database: &impl Database) -> VersionedView {
 
 pub(super) fn rows_after(
     VersionedView { view, version }: &VersionedView,
-    after: Option<&[u8]>,
-    limit: usize,
+    after_key: Option<&[u8]>,
+    row_count_max: usize,
 ) -> Rows {
     let mut rows = Rows::new();
     let mut visit_row = |key: &[u8], value: &[u8]| {
-        assert!(rows.len() < limit, "`rows` must stop when `visit` returns false");
+        assert!(rows.len() < row_count_max, "`rows` must stop when `visit` returns false");
         rows.push((key.to_vec(), value.to_vec()));
-        rows.len() < limit
+        rows.len() < row_count_max
     };
-    view.rows_as(*version, after, &mut visit_row).expect(NO_FAULT);
+    view.rows_as(*version, after_key, &mut visit_row).expect(NO_FAULT);
     rows
 }
 
 /// Reads a view. Each record holds its own number.
-pub(super) fn contents(view: &VersionedView) -> Contents {
+pub(super) fn read_contents(view: &VersionedView) -> Contents {
     let first_record_from = |from: u64| {
         let (number, record) = view.view.journal(from).expect(NO_FAULT)?;
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
@@ -100,7 +100,7 @@ pub(super) fn contents(view: &VersionedView) -> Contents {
 }
 
 pub(super) fn committed_contents(database: &impl Database) -> Contents {
-    contents(&view_of(database))
+    read_contents(&view_of(database))
 }
 
 fn context_at(database: &impl Database, index: u64) -> Context {
@@ -111,13 +111,13 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 }
 
 /// Creates a database as a node does, and raises it to its latest version.
-pub(super) fn create<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
+pub(super) fn create_database<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
     let mut database = R::open(medium.attach()).expect(NO_FAULT);
     let new_contents =
-        contents(&VersionedView { view: database.view().expect(NO_FAULT), version: FIRST_VERSION });
+        read_contents(&VersionedView { view: database.view().expect(NO_FAULT), version: INITIAL_VERSION });
     assert_eq!(new_contents, Contents::default(), "a new database must have no rows and no records");
     database.initialize().expect(NO_FAULT);
-    if latest_version(&database) > FIRST_VERSION {
+    if latest_version(&database) > INITIAL_VERSION {
         database.raised(&context_at(&database, 1)).expect(NO_FAULT);
     }
     sync(&mut database);
@@ -128,14 +128,18 @@ pub(super) fn sync(database: &mut impl Database) {
     database.commit(&[], SYNC).and_then(|()| database.sync_commits()).expect(NO_FAULT);
 }
 
-/// Makes the calls of transaction `number`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
-pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, number: u64) -> Vec<Bytes> {
-    let mut rng = Seed::new(seed).stream("commands", number);
-    let first_index = number * INDEXES_PER_TRANSACTION;
-    let command_count = number % 5;
+/// Makes the calls of transaction `transaction`: its commands, a timer that is due, and the end of an earlier session. Returns the answers.
+pub(super) fn apply_transaction<R: DatabaseRig>(
+    database: &mut R::Database,
+    seed: u64,
+    transaction: u64,
+) -> Vec<Bytes> {
+    let mut rng = Seed::new(seed).stream("commands", transaction);
+    let first_index = transaction * INDEXES_PER_TRANSACTION;
+    let command_count = transaction % 5;
     let apply_command = |step| {
         let mut context = context_at(database, first_index + step);
-        context.session = Some(LogIndex::new(number));
+        context.session = Some(LogIndex::new(transaction));
         database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT)
     };
     let answers = (0..command_count).map(apply_command).collect();
@@ -144,38 +148,38 @@ pub(super) fn apply<R: DatabaseRig>(database: &mut R::Database, seed: u64, numbe
         database.deadline_reached(&context).expect(NO_FAULT);
     }
     // Each transaction has its own session. Every fourth one ends the session of an earlier transaction.
-    if number.is_multiple_of(4) {
-        database.session_ended(&context, LogIndex::new(number - 2)).expect(NO_FAULT);
+    if transaction.is_multiple_of(4) {
+        database.session_ended(&context, LogIndex::new(transaction - 2)).expect(NO_FAULT);
     }
     answers
 }
 
-/// Commits transaction `number` with a new record, and deletes an old one.
-pub(super) fn try_commit(database: &mut impl Database, number: u64, sync: bool) -> DatabaseResult<()> {
-    let new_record = number * RECORD_STRIDE;
-    let old_record = number.saturating_sub(RECORDS_KEPT) * RECORD_STRIDE;
+/// Commits transaction `transaction` with a new record, and deletes an old one.
+pub(super) fn try_commit(database: &mut impl Database, transaction: u64, syncs: bool) -> DatabaseResult<()> {
+    let new_record = transaction * RECORD_STRIDE;
+    let old_record = transaction.saturating_sub(JOURNAL_LENGTH_MAX) * RECORD_STRIDE;
     // `None` deletes a record.
-    database.commit(&[(old_record, None), (new_record, Some(new_record.to_le_bytes().to_vec()))], sync)?;
-    if sync { database.sync_commits() } else { Ok(()) }
+    database.commit(&[(old_record, None), (new_record, Some(new_record.to_le_bytes().to_vec()))], syncs)?;
+    if syncs { database.sync_commits() } else { Ok(()) }
 }
 
-pub(super) fn commit(database: &mut impl Database, number: u64, sync: bool) {
-    try_commit(database, number, sync).expect(NO_FAULT);
+pub(super) fn commit(database: &mut impl Database, transaction: u64, syncs: bool) {
+    try_commit(database, transaction, syncs).expect(NO_FAULT);
 }
 
 /// Returns what a database holds after each of its first transactions, beginning with none.
-pub(super) fn history<R: DatabaseRig>(seed: u64, transaction_count: u64) -> Vec<Contents> {
+pub(super) fn reference_history<R: DatabaseRig>(seed: u64, transaction_count: u64) -> Vec<Contents> {
     let medium = R::Medium::default();
-    let mut twin = create::<R>(&medium);
-    let mut history = vec![committed_contents(&twin)];
-    for number in 1..=transaction_count {
-        apply::<R>(&mut twin, seed, number);
-        commit(&mut twin, number, NO_SYNC);
-        let twin_contents = committed_contents(&twin);
-        let oldest_kept = number.saturating_sub(RECORDS_KEPT - 1).max(1);
-        let expected: Vec<u64> = (oldest_kept..=number).map(|kept| kept * RECORD_STRIDE).collect();
-        assert_eq!(twin_contents.journal, expected, "`commit` must apply all changes of the journal");
-        history.push(twin_contents);
+    let mut reference = create_database::<R>(&medium);
+    let mut history = vec![committed_contents(&reference)];
+    for transaction in 1..=transaction_count {
+        apply_transaction::<R>(&mut reference, seed, transaction);
+        commit(&mut reference, transaction, NO_SYNC);
+        let reference_contents = committed_contents(&reference);
+        let oldest_kept = transaction.saturating_sub(JOURNAL_LENGTH_MAX - 1).max(1);
+        let expected: Vec<u64> = (oldest_kept..=transaction).map(|kept| kept * RECORD_STRIDE).collect();
+        assert_eq!(reference_contents.journal, expected, "`commit` must apply all changes of the journal");
+        history.push(reference_contents);
     }
     history
 }

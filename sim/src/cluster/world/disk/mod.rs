@@ -164,10 +164,10 @@ impl NodeDisk {
     ) -> Result<OfflineBackup, BackupError> {
         let durable = self.read_all(owner)?;
         match &mut self.log {
-            LogDisk::Batches(disk) => offline::copy(disk.as_mut(), machine, owner, durable),
+            LogDisk::Batches(disk) => offline::back_up(disk.as_mut(), machine, owner, durable),
             LogDisk::Stored(disk) => {
                 let backup =
-                    offline::copy(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
+                    offline::back_up(disk.medium.open_offline(owner)?.as_mut(), machine, owner, durable);
                 disk.cut_power_after_command(backup)
             }
         }
@@ -241,8 +241,8 @@ impl NodeDisk {
     }
 
     /// Checks whether the write in progress renames files.
-    pub(super) fn is_renaming(&self) -> bool {
-        self.folder().is_some_and(SimFolder::is_renaming)
+    pub(super) fn has_pending_name_change(&self) -> bool {
+        self.folder().is_some_and(SimFolder::has_pending_name_change)
     }
 
     /// Ends the process, and decides what happens to the write in progress.
@@ -300,7 +300,7 @@ impl NodeDisk {
 
     /// Replaces the files of a segment log. The process must have ended.
     pub(super) fn replace_files(&mut self, files: Vec<(String, Vec<u8>)>) {
-        self.replace(Image::Files(folder::Image::of_files(files)));
+        self.replace(Image::Files(folder::Image::from_files(files)));
     }
 
     /// Reads the durable state from a copy of a segment log.

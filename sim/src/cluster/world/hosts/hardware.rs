@@ -75,7 +75,7 @@ impl Hardware {
 
     /// Begins or ends a fault that the disk reports as an error.
     pub(crate) fn switch_disk_fault(&self, fault: &Fault, begins: bool, seed: u64) {
-        lock(&self.disk).change_faults(|disk| fault.switch(disk, begins, seed));
+        lock(&self.disk).change_faults(|disk| fault.set_disk_fault(disk, begins, seed));
     }
 
     /// Checks whether the disk has a fault that it reports as an error.

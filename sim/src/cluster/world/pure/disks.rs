@@ -150,7 +150,7 @@ impl<A: Application> World<A> {
         // A power loss waits for any write, and a restart for one that renames files.
         if let Some(fault_index) = self.hosts[host_index].pending_crash_fault
             && (self.scenario.faults[fault_index].fault.kind() != FaultKind::Restart
-                || self.hosts[host_index].disk.is_renaming())
+                || self.hosts[host_index].disk.has_pending_name_change())
         {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);

@@ -103,7 +103,9 @@ impl<A: Application> World<A> {
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 let is_on = true;
-                self.host(*node).disk.change_faults(|faults| window.fault.switch(faults, is_on, seed));
+                self.host(*node)
+                    .disk
+                    .change_faults(|faults| window.fault.set_disk_fault(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
                 let shift_blocks =
@@ -186,7 +188,9 @@ impl<A: Application> World<A> {
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
                 let seed = self.scenario.seed;
                 let is_on = false;
-                self.host(*node).disk.change_faults(|faults| window.fault.switch(faults, is_on, seed));
+                self.host(*node)
+                    .disk
+                    .change_faults(|faults| window.fault.set_disk_fault(faults, is_on, seed));
             }
             Fault::Misdirection { node } => {
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = None);
