@@ -33,15 +33,15 @@ impl Alarms {
         let is_burst = delay.as_millis() % BURST_EVERY == 1;
         let alarm_count = if is_burst { ALARMS_PER_BURST } else { 1 };
         self.deadlines
-            .extend((0..alarm_count).map(|nanos| context.time + delay + Duration::from_nanos(nanos)));
+            .extend((0..alarm_count).map(|offset_ns| context.time + delay + Duration::from_nanos(offset_ns)));
     }
 
-    pub(crate) fn next(&self) -> Option<Duration> {
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
         self.deadlines.first().copied()
     }
 
     pub(crate) fn ring(&mut self, context: &Context) {
-        let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
+        let is_due = |alarms: &Alarms| alarms.next_deadline().is_some_and(|next| next <= context.time);
         if !is_due(self) {
             self.has_rung_early = true;
         }

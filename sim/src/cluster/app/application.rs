@@ -171,7 +171,7 @@ pub trait Application: Clone {
 
     /// Returns the time at which clients begin a burst of commands for those databases, in milliseconds.
     #[doc(hidden)]
-    fn burst_at(&self) -> Option<u64> {
+    fn burst_at_ms(&self) -> Option<u64> {
         None
     }
 

@@ -18,7 +18,7 @@ use crate::kit::linearizability::RegisterCall;
 
 /// Any application, behind a trait object.
 #[derive(Clone)]
-pub(crate) struct Erased<'a>(Rc<dyn AnyApplication<'a> + 'a>);
+pub(crate) struct Erased<'a>(Rc<dyn DynApplication<'a> + 'a>);
 
 impl<'a> Erased<'a> {
     pub(crate) fn new(app: impl Application + 'a) -> Erased<'a> {
@@ -58,7 +58,7 @@ macro_rules! method {
 impl<'a> Application for Erased<'a> {
     type Machine = Machine<'a>;
     /// `None` before the first call of the client.
-    type Memory = Option<Box<dyn AnyMemory<'a> + 'a>>;
+    type Memory = Option<Box<dyn DynMemory<'a> + 'a>>;
 
     untyped_methods!(self => self.0);
 
@@ -83,44 +83,44 @@ impl<'a> Application for Erased<'a> {
     }
 
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
-        memory.get_or_insert_with(|| self.0.memory()).call(ticket, rng)
+        memory.get_or_insert_with(|| self.0.new_memory()).call(ticket, rng)
     }
 
     fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
-        memory.get_or_insert_with(|| self.0.memory()).told(call, answer);
+        memory.get_or_insert_with(|| self.0.new_memory()).told(call, answer);
     }
 }
 
 /// The dyn-compatible form of [`Application`].
-trait AnyApplication<'a> {
+trait DynApplication<'a> {
     untyped_methods!(self);
     fn machine(&self) -> Machine<'a>;
     fn machine_of(&self, release: u16) -> Machine<'a>;
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>>;
     fn impostor(&self) -> Option<Machine<'a>>;
-    fn memory(&self) -> Box<dyn AnyMemory<'a> + 'a>;
+    fn new_memory(&self) -> Box<dyn DynMemory<'a> + 'a>;
 }
 
-impl<'a, A: Application + 'a> AnyApplication<'a> for Rc<A> {
+impl<'a, A: Application + 'a> DynApplication<'a> for Rc<A> {
     untyped_methods!(self => **self);
 
     fn machine(&self) -> Machine<'a> {
-        erase(self, A::machine(self))
+        erase_machine(self, A::machine(self))
     }
 
     fn machine_of(&self, release: u16) -> Machine<'a> {
-        erase(self, A::machine_of(self, release))
+        erase_machine(self, A::machine_of(self, release))
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>> {
-        Ok(erase(self, A::machine_on(self, release, disk)?))
+        Ok(erase_machine(self, A::machine_on(self, release, disk)?))
     }
 
     fn impostor(&self) -> Option<Machine<'a>> {
-        Some(erase(self, A::impostor(self)?))
+        Some(erase_machine(self, A::impostor(self)?))
     }
 
-    fn memory(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+    fn new_memory(&self) -> Box<dyn DynMemory<'a> + 'a> {
         Box::new(WithApp { app: Rc::clone(self), value: A::Memory::default() })
     }
 }
@@ -134,40 +134,40 @@ struct WithApp<A, T> {
 
 type Machine<'a> = IndirectMachine<CheckedMachine<'a>>;
 
-fn erase<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> Machine<'a> {
+fn erase_machine<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> Machine<'a> {
     IndirectMachine::new(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
 }
 
 /// Points to a state machine, and can check its invariants.
-pub(crate) struct CheckedMachine<'a>(Box<dyn AnyMachine<'a> + 'a>);
+pub(crate) struct CheckedMachine<'a>(Box<dyn DynMachine<'a> + 'a>);
 
 impl<'a> Deref for CheckedMachine<'a> {
     type Target = dyn StateMachine + 'a;
 
     fn deref(&self) -> &Self::Target {
-        self.0.get()
+        self.0.state_machine()
     }
 }
 
 impl DerefMut for CheckedMachine<'_> {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.0.get_mut()
+        self.0.state_machine_mut()
     }
 }
 
 /// A state machine of any application.
-trait AnyMachine<'a> {
-    fn get(&self) -> &(dyn StateMachine + 'a);
-    fn get_mut(&mut self) -> &mut (dyn StateMachine + 'a);
+trait DynMachine<'a> {
+    fn state_machine(&self) -> &(dyn StateMachine + 'a);
+    fn state_machine_mut(&mut self) -> &mut (dyn StateMachine + 'a);
     fn check(&self) -> Result<(), String>;
 }
 
-impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
-    fn get(&self) -> &(dyn StateMachine + 'a) {
+impl<'a, A: Application + 'a> DynMachine<'a> for WithApp<A, A::Machine> {
+    fn state_machine(&self) -> &(dyn StateMachine + 'a) {
         &self.value
     }
 
-    fn get_mut(&mut self) -> &mut (dyn StateMachine + 'a) {
+    fn state_machine_mut(&mut self) -> &mut (dyn StateMachine + 'a) {
         &mut self.value
     }
 
@@ -177,13 +177,13 @@ impl<'a, A: Application + 'a> AnyMachine<'a> for WithApp<A, A::Machine> {
 }
 
 /// The memory of a client of any application.
-pub(crate) trait AnyMemory<'a> {
+pub(crate) trait DynMemory<'a> {
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);
-    fn clone_boxed(&self) -> Box<dyn AnyMemory<'a> + 'a>;
+    fn clone_boxed(&self) -> Box<dyn DynMemory<'a> + 'a>;
 }
 
-impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
+impl<'a, A: Application + 'a> DynMemory<'a> for WithApp<A, A::Memory> {
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call {
         self.app.call(&mut self.value, ticket, rng)
     }
@@ -192,12 +192,12 @@ impl<'a, A: Application + 'a> AnyMemory<'a> for WithApp<A, A::Memory> {
         self.app.told(&mut self.value, call, answer);
     }
 
-    fn clone_boxed(&self) -> Box<dyn AnyMemory<'a> + 'a> {
+    fn clone_boxed(&self) -> Box<dyn DynMemory<'a> + 'a> {
         Box::new(self.clone())
     }
 }
 
-impl<'a> Clone for Box<dyn AnyMemory<'a> + 'a> {
+impl<'a> Clone for Box<dyn DynMemory<'a> + 'a> {
     fn clone(&self) -> Self {
         self.clone_boxed()
     }

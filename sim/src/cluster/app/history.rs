@@ -20,9 +20,9 @@ pub struct Operation {
     /// The command or query, without its ticket.
     pub call: Call,
     /// Time when the client first sent it.
-    pub called: u64,
+    pub called_ns: u64,
     /// Time when the client learned the outcome; `None` while it is waiting.
-    pub returned: Option<u64>,
+    pub returned_ns: Option<u64>,
     /// Outcome, as far as the client knows.
     pub outcome: Outcome,
 }
@@ -73,23 +73,23 @@ pub struct Counts {
 pub struct History {
     operations: Vec<Operation>,
     /// Index of each call in `operations`.
-    index_by_ticket: SortedMap<Ticket, usize>,
+    position_by_ticket: SortedMap<Ticket, usize>,
 }
 
 impl History {
     /// Records a call.
     pub fn call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
-        self.index_by_ticket.insert(ticket, self.operations.len());
+        self.position_by_ticket.insert(ticket, self.operations.len());
         let returned = None;
         let outcome = Outcome::Unknown;
-        self.operations.push(Operation { ticket, call, called: now_ns, returned, outcome });
+        self.operations.push(Operation { ticket, call, called_ns: now_ns, returned_ns: returned, outcome });
     }
 
     /// Records the outcome of a call.
     pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
-        let Some(index) = self.index_by_ticket.get(&ticket) else { return };
-        let operation = &mut self.operations[*index];
-        operation.returned = Some(now_ns);
+        let Some(position) = self.position_by_ticket.get(&ticket) else { return };
+        let operation = &mut self.operations[*position];
+        operation.returned_ns = Some(now_ns);
         operation.outcome = outcome;
     }
 
@@ -100,7 +100,7 @@ impl History {
 
     /// Returns the call with this ticket.
     pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
-        self.index_by_ticket.get(&ticket).map(|index| &self.operations[*index])
+        self.position_by_ticket.get(&ticket).map(|position| &self.operations[*position])
     }
 
     /// Counts the calls by outcome.
@@ -123,7 +123,7 @@ impl History {
     /// The error of `out`.
     pub fn write<A: Application>(&self, app: &A, out: &mut impl Write) -> io::Result<()> {
         for operation in &self.operations {
-            serde_json::to_writer(&mut *out, &Line::of(app, operation))?;
+            serde_json::to_writer(&mut *out, &JsonLine::of(app, operation))?;
             out.write_all(b"\n")?;
         }
         Ok(())
@@ -132,7 +132,7 @@ impl History {
 
 /// A line of a history file.
 #[derive(Serialize)]
-struct Line {
+struct JsonLine {
     client: u64,
     op: &'static str,
     key: String,
@@ -146,8 +146,8 @@ struct Line {
     position: Option<u64>,
 }
 
-impl Line {
-    fn of<A: Application>(app: &A, operation: &Operation) -> Line {
+impl JsonLine {
+    fn of<A: Application>(app: &A, operation: &Operation) -> JsonLine {
         let (answer, log_index, outcome) = match &operation.outcome {
             Outcome::Done { index, answer } => (Some(answer), Some(index.value()), "ok"),
             Outcome::Failed { .. } => (None, None, "fail"),
@@ -159,21 +159,21 @@ impl Line {
             Some(register_call) => register_fields(register_call),
             None => hex_fields(operation, answer),
         };
-        Line {
+        JsonLine {
             client: operation.ticket.client,
             op,
             key,
             value,
             result,
-            call: operation.called,
-            r#return: operation.returned,
+            call: operation.called_ns,
+            r#return: operation.returned_ns,
             outcome,
             position: log_index,
         }
     }
 }
 
-/// The fields of a [`Line`] that say what a call did.
+/// The fields of a [`JsonLine`] that say what a call did.
 struct OperationFields {
     op: &'static str,
     key: String,
@@ -204,11 +204,11 @@ fn register_fields(register_call: RegisterCall) -> OperationFields {
 fn hex_fields(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
     let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let result = answer.map(|answer| to_hex(answer)).into();
-    let name = match operation.call {
+    let op = match operation.call {
         Call::Command(_) => "command",
         Call::Query(_) => "query",
     };
-    OperationFields { op: name, key: String::new(), value: to_hex(operation.call.bytes()).into(), result }
+    OperationFields { op, key: String::new(), value: to_hex(operation.call.bytes()).into(), result }
 }
 
 #[cfg(test)]

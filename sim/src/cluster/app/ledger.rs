@@ -21,7 +21,7 @@ use super::alarms::Alarms;
 /// Message of the query that panics.
 pub const PANIC_MESSAGE: &str = "the ledger has a defect";
 /// Name of the ledger in the grants of a restricted client.
-pub const LEDGER: &str = "ledger";
+pub const LEDGER_RESOURCE: &str = "ledger";
 /// Number of accounts.
 const ACCOUNT_COUNT: u64 = 12;
 /// Cost of a transfer from version 2 on.
@@ -174,11 +174,11 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn authorize_command(permissions: &Permissions<'_>, _: &Command) -> Result<(), Denial> {
-        permissions.require(Access::Write, Resource::Custom, LEDGER)
+        permissions.require(Access::Write, Resource::Custom, LEDGER_RESOURCE)
     }
 
     fn authorize_query(permissions: &Permissions<'_>, _: &Query) -> Result<(), Denial> {
-        permissions.require(Access::Read, Resource::Custom, LEDGER)
+        permissions.require(Access::Read, Resource::Custom, LEDGER_RESOURCE)
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> u64 {
@@ -188,8 +188,8 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             context.version
         );
         match command {
-            Command::Alarm(millis) => {
-                self.alarms.set(context, Duration::from_millis(millis));
+            Command::Alarm(delay_ms) => {
+                self.alarms.set(context, Duration::from_millis(delay_ms));
                 0
             }
             Command::Scribble(value) => {
@@ -226,7 +226,9 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         match query {
             Query::Balance(account) => self.balance(&account),
             Query::Deposited(_) => self.deposited,
-            Query::NextAlarm(_) => saturating_u64(self.alarms.next().unwrap_or_default().as_millis()),
+            Query::NextAlarm(_) => {
+                saturating_u64(self.alarms.next_deadline().unwrap_or_default().as_millis())
+            }
             // Unlike `panic!`, this prints nothing.
             Query::Poison => std::panic::resume_unwind(Box::new(PANIC_MESSAGE)),
         }
@@ -243,7 +245,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.alarms.next()
+        self.alarms.next_deadline()
     }
 
     fn deadline_reached(&mut self, context: &Context) {
@@ -266,7 +268,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         }
     }
 
-    fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
+    fn load(version: u16, snapshot: &[u8]) -> Result<Self, RestoreError> {
         let from_version_1 = |(deposited, encoding, balances)| Ledger {
             balances,
             deposited,
@@ -275,8 +277,8 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             ..Ledger::default()
         };
         let decoded = match version {
-            1 => codec::decode_state(state).map(from_version_1),
-            _ if version <= RELEASE => codec::decode_state(state),
+            1 => codec::decode_state(snapshot).map(from_version_1),
+            _ if version <= RELEASE => codec::decode_state(snapshot),
             _ => return Err(RestoreError(format!("release {RELEASE} cannot read version {version}"))),
         };
         let ledger = decoded.map_err(|error| RestoreError(error.to_string()))?;

@@ -3,23 +3,23 @@
 use rivven_cluster::access::{Access, Grant, Resource};
 use rivven_cluster::kv::SYSTEM_PREFIX;
 
-use super::ledger::LEDGER;
+use super::ledger::LEDGER_RESOURCE;
 
 /// Client name of all programs except the tenants, in a run that restricts them to [`grants_of_programs`].
 pub(crate) const PROGRAMS_CLIENT_NAME: &str = "programs";
 
 /// A name that stands for every topic.
-pub(crate) const TOPIC: &str = "topic";
+pub(crate) const ANY_TOPIC: &str = "topic";
 
 /// The keys that tenants use.
 pub(crate) const TENANT_KEYS: [TenantKey; 7] = [
-    TenantKey { key: "t/a/0", resource: Resource::Key, name: "t/a/0" },
-    TenantKey { key: "t/a/1", resource: Resource::Key, name: "t/a/1" },
-    TenantKey { key: "t/b/0", resource: Resource::Key, name: "t/b/0" },
-    TenantKey { key: "rivven/barrier/4/t/a//0", resource: Resource::Lock, name: "t/a/" },
-    TenantKey { key: "rivven/barrier/4/t/b//0", resource: Resource::Lock, name: "t/b/" },
-    TenantKey { key: "rivven/position/t%2Fa%2F/x/0", resource: Resource::Group, name: "t/a/" },
-    TenantKey { key: "rivven/position/t%2Fb%2F/x/0", resource: Resource::Group, name: "t/b/" },
+    TenantKey { key: "t/a/0", resource: Resource::Key, resource_name: "t/a/0" },
+    TenantKey { key: "t/a/1", resource: Resource::Key, resource_name: "t/a/1" },
+    TenantKey { key: "t/b/0", resource: Resource::Key, resource_name: "t/b/0" },
+    TenantKey { key: "rivven/barrier/4/t/a//0", resource: Resource::Lock, resource_name: "t/a/" },
+    TenantKey { key: "rivven/barrier/4/t/b//0", resource: Resource::Lock, resource_name: "t/b/" },
+    TenantKey { key: "rivven/position/t%2Fa%2F/x/0", resource: Resource::Group, resource_name: "t/a/" },
+    TenantKey { key: "rivven/position/t%2Fb%2F/x/0", resource: Resource::Group, resource_name: "t/b/" },
 ];
 
 /// Name of the lock, the election, the semaphore and the service.
@@ -33,7 +33,7 @@ pub(crate) const FIRST_TOPIC: &str = "topic-0";
 pub(crate) struct TenantKey {
     pub(crate) key: &'static str,
     pub(crate) resource: Resource,
-    pub(crate) name: &'static str,
+    pub(crate) resource_name: &'static str,
 }
 
 /// Returns the grants that all programs except the tenants need.
@@ -41,7 +41,7 @@ pub(crate) fn grants_of_programs() -> Vec<Grant> {
     let mut grants = Grant::all(Access::Write, "");
     grants.retain(|grant| grant.resource != Resource::Custom);
     grants.extend([
-        Grant::new(Access::Write, Resource::Custom, LEDGER),
+        Grant::new(Access::Write, Resource::Custom, LEDGER_RESOURCE),
         Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
         Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
     ]);

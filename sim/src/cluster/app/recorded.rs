@@ -16,7 +16,7 @@ use rivven_cluster::state_machine::{
 };
 
 use super::limits::LimitsByIndex;
-use super::marks::ComparisonMarks;
+use super::marks::ComparisonChecker;
 use super::ticket::Ticket;
 
 /// Message with which a state machine fails while a fault lasts.
@@ -24,8 +24,8 @@ pub(crate) const INJECTED_FAULT_MESSAGE: &str = "an injected fault";
 
 /// The injected faults of a state machine, where it runs, and what the checkers need to know about its calls.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Condition {
-    /// Whether it fails when it applies the [`poison`] command.
+pub(crate) struct MachineStatus {
+    /// Whether it fails when it applies the [`poison_command`] command.
     pub(crate) is_poisoned: bool,
     /// Whether it rejects every snapshot.
     pub(crate) fails_to_restore: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Condition {
 }
 
 /// Returns the command at which a state machine fails during the fault `poison`.
-pub(crate) fn poison() -> Bytes {
+pub(crate) fn poison_command() -> Bytes {
     Command::Get { key: Bytes::from_static(b"poison") }.encode()
 }
 
@@ -56,14 +56,14 @@ pub struct Recorded<M> {
     /// The calls that have changed the state, which the checkers replay to verify a database. `None` if they verify none.
     changes: Option<RefCell<Vec<(Context, Change)>>>,
     /// Number of wrong results for the [`divergence_probe`], or `None` while there is no fault `divergence`.
-    wrong_result_count: Cell<Option<u64>>,
+    divergence_count: Cell<Option<u64>>,
     /// Whether it behaves like a state machine that does not override optional methods such as `freeze` and `grows`.
     has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
     /// Checks how the node encodes the state at the log indexes where the nodes compare their states.
-    comparison_marks: Cell<ComparisonMarks>,
-    condition: Cell<Condition>,
+    comparison_checker: Cell<ComparisonChecker>,
+    status: Cell<MachineStatus>,
     /// Command that is applied in addition to the [`divergence_probe`], instead of a wrong result.
     silent_command: RefCell<Option<Bytes>>,
     /// The knobs that apply at each log index, if they change during the run.
@@ -95,21 +95,21 @@ pub(crate) enum Change {
     /// The session with this ID has ended.
     SessionEnd(LogIndex),
     /// The version of the state machine was raised.
-    Raise,
+    VersionRaised,
     /// The state machine's deadline was reached.
-    Timer,
+    DeadlineReached,
     /// The cluster continues after a forced recovery.
     Recovery,
 }
 
 impl Change {
     /// Replays the call on another state machine.
-    pub(crate) fn make(&self, context: &Context, machine: &mut impl StateMachine) {
+    pub(crate) fn replay(&self, context: &Context, machine: &mut impl StateMachine) {
         match self {
             Change::Command(command) => drop(machine.try_apply(context, command)),
             Change::SessionEnd(session) => machine.session_ended(context, *session),
-            Change::Raise => machine.raised(context),
-            Change::Timer => machine.deadline_reached(context),
+            Change::VersionRaised => machine.raised(context),
+            Change::DeadlineReached => machine.deadline_reached(context),
             Change::Recovery => machine.recovered(context),
         }
     }
@@ -132,11 +132,11 @@ impl<M> Recorded<M> {
             executed: is_recording.then(RefCell::default),
             ended_sessions: RefCell::default(),
             changes: None,
-            wrong_result_count: Cell::new(None),
+            divergence_count: Cell::new(None),
             has_default_methods: false,
             has_tickets: true,
-            comparison_marks: Cell::default(),
-            condition: Cell::default(),
+            comparison_checker: Cell::default(),
+            status: Cell::default(),
             silent_command: RefCell::default(),
             limits: None,
         }
@@ -155,21 +155,21 @@ impl<M> Recorded<M> {
             executed: other.executed.clone(),
             ended_sessions: other.ended_sessions.clone(),
             changes: other.changes.clone(),
-            wrong_result_count: other.wrong_result_count.clone(),
+            divergence_count: other.divergence_count.clone(),
             has_default_methods: other.has_default_methods,
             has_tickets: other.has_tickets,
-            comparison_marks: other.comparison_marks.clone(),
-            condition: other.condition.clone(),
+            comparison_checker: other.comparison_checker.clone(),
+            status: other.status.clone(),
             silent_command: other.silent_command.clone(),
             limits: other.limits.clone(),
         }
     }
 
     /// Sets whether it uses the defaults of the optional methods. That never applies to a state on disk.
-    pub(crate) fn with_default_methods(self, are_default: bool) -> Recorded<M> {
+    pub(crate) fn with_default_methods(self, uses_defaults: bool) -> Recorded<M> {
         // Changes are recorded only for a state on disk.
         let is_in_memory = self.changes.is_none();
-        Recorded { has_default_methods: are_default && is_in_memory, ..self }
+        Recorded { has_default_methods: uses_defaults && is_in_memory, ..self }
     }
 
     /// Passes all commands on unchanged, because they come from an application that knows no tickets.
@@ -213,48 +213,48 @@ impl<M> Recorded<M> {
 
     /// Returns whether it has restored a snapshot that the checkers do not know of yet.
     pub(crate) fn has_restored(&self) -> bool {
-        self.condition.get().has_restored
+        self.status.get().has_restored
     }
 
     /// Returns whether it has restored a snapshot since the last call.
     pub(crate) fn take_restored(&self) -> bool {
-        let has_restored = self.condition.get().has_restored;
-        self.update(|condition| condition.has_restored = false);
+        let has_restored = self.status.get().has_restored;
+        self.update(|status| status.has_restored = false);
         has_restored
     }
 
     /// Changes its faults, or the thread that calls it.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Condition)) {
-        let mut condition = self.condition.get();
-        change(&mut condition);
-        self.condition.set(condition);
+    pub(crate) fn update(&self, change: impl FnOnce(&mut MachineStatus)) {
+        let mut status = self.status.get();
+        change(&mut status);
+        self.status.set(status);
     }
 
     /// Returns the deadline that it has last told its node.
     pub(crate) fn reported_deadline(&self) -> Option<Duration> {
-        self.condition.get().reported_deadline
+        self.status.get().reported_deadline
     }
 
     /// Returns the place of a call that the node's task has made, although it has an executor.
     pub(crate) fn blocking_call_location(&self) -> Option<&'static Location<'static>> {
-        self.condition.get().blocking_call_location
+        self.status.get().blocking_call_location
     }
 
     /// Records the place of the first call that the node's task makes although the state machine is offloaded.
     #[track_caller]
-    fn track_call(&self) {
+    fn detect_blocking_call(&self) {
         let location = Location::caller();
-        self.update(|condition| {
-            if condition.is_offloaded && condition.is_on_task {
-                condition.blocking_call_location.get_or_insert(location);
+        self.update(|status| {
+            if status.is_offloaded && status.is_on_task {
+                status.blocking_call_location.get_or_insert(location);
             }
         });
     }
 
-    /// Ends a step of the node. Returns a description if the node has broken a rule of [`ComparisonMarks`].
+    /// Ends a step of the node. Returns a description if the node has broken a rule of [`ComparisonChecker`].
     pub(crate) fn end_step(&self) -> Option<&'static str> {
-        self.comparison_marks.update(ComparisonMarks::on_leave);
-        self.comparison_marks.get().fault
+        self.comparison_checker.update(ComparisonChecker::on_mark_passed);
+        self.comparison_checker.get().violation
     }
 
     /// Returns the commands that were applied since the last call.
@@ -270,12 +270,12 @@ impl<M> Recorded<M> {
     /// Begins to return wrong results for the [`divergence_probe`], or to apply `silent_command` along with that probe.
     pub(crate) fn diverge(&self, silent_command: Option<Bytes>) {
         self.silent_command.replace(silent_command);
-        self.wrong_result_count.set(Some(0));
+        self.divergence_count.set(Some(0));
     }
 
     /// Ends the fault `divergence`. Returns how often the state machine has diverged.
     pub(crate) fn converge(&self) -> u64 {
-        self.wrong_result_count.take().unwrap_or_default()
+        self.divergence_count.take().unwrap_or_default()
     }
 }
 
@@ -311,7 +311,7 @@ impl<M: StateMachine> Recorded<M> {
         &mut self,
         context: &Context,
         answer: Bytes,
-        wrong_count: u64,
+        divergence_count: u64,
     ) -> Result<Bytes, ApplyError> {
         if let Some(stored) = self.machine.stored()
             && let Some(silent_command) = self.silent_command.get_mut()
@@ -320,11 +320,11 @@ impl<M: StateMachine> Recorded<M> {
             let bare_command = silent_command.strip_prefix(&own_command(&[])[..]).unwrap_or(silent_command);
             let has_tampered = stored.tamper(context, bare_command);
             if has_tampered {
-                self.wrong_result_count.set(Some(wrong_count + 1));
+                self.divergence_count.set(Some(divergence_count + 1));
             }
             return Ok(answer);
         }
-        self.wrong_result_count.set(Some(wrong_count + 1));
+        self.divergence_count.set(Some(divergence_count + 1));
         match self.silent_command.get_mut() {
             Some(silent_command) => {
                 self.machine.try_apply(context, silent_command)?;
@@ -341,8 +341,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.track_call();
-        self.record_change(context, || Change::Raise);
+        self.detect_blocking_call();
+        self.record_change(context, || Change::VersionRaised);
         self.machine.raised(context);
     }
 
@@ -361,8 +361,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     /// Passes on a command without its ticket, and records it.
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        self.track_call();
-        if self.condition.get().is_poisoned && command == poison() {
+        self.detect_blocking_call();
+        if self.status.get().is_poisoned && command == poison_command() {
             // Half of the failures are errors, and half are panics.
             if context.index.value().is_multiple_of(2) {
                 return Err(ApplyError::new(INJECTED_FAULT_MESSAGE));
@@ -375,50 +375,50 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         // A command can reach the disk although its commit fails.
         self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare_command)));
         let answer = self.machine.try_apply(context, bare_command)?;
-        if let Some(applied_commands) = &self.executed {
+        if let Some(executed) = &self.executed {
             let index = context.index;
             let version = context.version;
             let command = Bytes::copy_from_slice(command);
-            applied_commands.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
+            executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
-        match self.wrong_result_count.get() {
-            Some(wrong_count) if command == divergence_probe() => {
-                self.diverge_at_probe(context, answer, wrong_count)
+        match self.divergence_count.get() {
+            Some(divergence_count) if command == divergence_probe() => {
+                self.diverge_at_probe(context, answer, divergence_count)
             }
             Some(_) | None => Ok(answer),
         }
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.track_call();
+        self.detect_blocking_call();
         let deadline = self.machine.next_deadline();
-        self.update(|condition| condition.reported_deadline = deadline);
+        self.update(|status| status.reported_deadline = deadline);
         deadline
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.track_call();
-        self.record_change(context, || Change::Timer);
+        self.detect_blocking_call();
+        self.record_change(context, || Change::DeadlineReached);
         let _limits = self.enter_limits(context);
         self.machine.deadline_reached(context);
     }
 
     fn runs_inline(&self) -> bool {
-        !self.condition.get().is_offloaded
+        !self.status.get().is_offloaded
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        self.track_call();
+        self.detect_blocking_call();
         self.machine.query_in(context, query)
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        self.track_call();
+        self.detect_blocking_call();
         self.call_optional_method(|machine| machine.freeze_query(context, query))
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.track_call();
+        self.detect_blocking_call();
         self.record_change(context, || Change::SessionEnd(session));
         let _limits = self.enter_limits(context);
         self.machine.session_ended(context, session);
@@ -437,12 +437,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        self.track_call();
+        self.detect_blocking_call();
         self.call_optional_method(|machine| machine.grows(self.strip_ticket(command)))
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        self.track_call();
+        self.detect_blocking_call();
         self.machine.waits_for(query)
     }
 
@@ -451,7 +451,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        self.track_call();
+        self.detect_blocking_call();
         self.call_optional_method(|machine| machine.changed_keys(after))
     }
 
@@ -460,26 +460,26 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.track_call();
+        self.detect_blocking_call();
         let state = self.machine.snapshot();
-        self.comparison_marks.update(|marks| marks.on_encode(state.len()));
+        self.comparison_checker.update(|marks| marks.on_encode(state.len()));
         state
     }
 
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.track_call();
-        let is_larger = self.call_optional_method(|machine| machine.is_larger_than(bytes));
-        self.comparison_marks.update(|marks| marks.on_size_query(bytes, is_larger));
+    fn is_larger_than(&self, limit_bytes: usize) -> Option<bool> {
+        self.detect_blocking_call();
+        let is_larger = self.call_optional_method(|machine| machine.is_larger_than(limit_bytes));
+        self.comparison_checker.update(|marks| marks.on_size_query(limit_bytes, is_larger));
         is_larger
     }
 
     fn verifier(&self) -> Option<Decoder> {
-        self.track_call();
+        self.detect_blocking_call();
         self.call_optional_method(|machine| machine.verifier())
     }
 
     fn freeze(&self) -> Frozen {
-        self.track_call();
+        self.detect_blocking_call();
         self.call_optional_method(|machine| machine.freeze())
     }
 
@@ -488,7 +488,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        !self.condition.get().fails_to_restore && self.machine.exchange(decoded)
+        !self.status.get().fails_to_restore && self.machine.exchange(decoded)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
@@ -496,12 +496,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.track_call();
-        if self.condition.get().fails_to_restore {
+        self.detect_blocking_call();
+        if self.status.get().fails_to_restore {
             return Err(RestoreError(INJECTED_FAULT_MESSAGE.to_owned()));
         }
         self.machine.restore_as(version, snapshot)?;
-        self.update(|condition| condition.has_restored = true);
+        self.update(|status| status.has_restored = true);
         Ok(())
     }
 }

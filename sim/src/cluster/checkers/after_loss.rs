@@ -21,8 +21,9 @@ impl AfterLoss {
     }
 
     /// Checks whether something that a client knew before the loss is still valid at an index.
-    fn spans_loss(&self, known_index: LogIndex, at: LogIndex) -> bool {
-        self.last_index_before_loss.is_some_and(|last_index| known_index <= last_index && at > last_index)
+    fn spans_loss(&self, old_index: LogIndex, new_index: LogIndex) -> bool {
+        self.last_index_before_loss
+            .is_some_and(|last_index| old_index <= last_index && new_index > last_index)
     }
 
     /// Checks an answer to a client that watches keys.
@@ -37,10 +38,11 @@ impl AfterLoss {
     }
 
     /// Checks a command of a session, which was executed at an index.
-    pub fn check_session(&self, session: LogIndex, at: LogIndex) -> Verdict {
-        if self.spans_loss(session, at) {
-            let description =
-                format!("session {session} is older than a loss, and still executed a command at index {at}");
+    pub fn check_session(&self, session: LogIndex, executed_at: LogIndex) -> Verdict {
+        if self.spans_loss(session, executed_at) {
+            let description = format!(
+                "session {session} is older than a loss, and still executed a command at index {executed_at}"
+            );
             return broken(Rule::Leases, description);
         }
         Ok(())

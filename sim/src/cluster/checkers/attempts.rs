@@ -14,7 +14,7 @@ use rivven_cluster::time::Instant;
 use super::{Rule, Verdict, broken};
 
 /// Time for which a client avoids a node that has failed.
-const FAILED_NODE_AVOIDANCE: Duration = Duration::from_secs(5);
+const SUSPICION_WINDOW: Duration = Duration::from_secs(5);
 /// Time after a failure in which a client follows no redirect to that node, and sends it no query just because it is local.
 const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 
@@ -33,17 +33,17 @@ pub struct Attempts {
     /// Number of redirects in a row that were followed without a backoff.
     redirects_in_a_row: u64,
     /// Time at which each remote node last failed an attempt.
-    failed_at: SortedMap<PeerName, Instant>,
+    remote_failed_at: SortedMap<PeerName, Instant>,
     /// Time at which an attempt on each node last failed or was abandoned.
     suspected_at: SortedMap<PeerName, Instant>,
     /// Whether a remote node has served the last attempt, not counting queries that went to the local node only because it is local.
     prefers_remote_node: bool,
     /// Time at which the local node last failed a query that it got only because it is local.
-    local_failed_at: Option<Instant>,
+    local_query_failed_at: Option<Instant>,
     /// The session that the present request uses or has opened.
     session: Option<LogIndex>,
     /// The lifetime of each session.
-    lifetimes: SortedMap<LogIndex, Duration>,
+    session_lifetimes: SortedMap<LogIndex, Duration>,
     /// The lifetime in the last request to open a session.
     requested_lifetime: Duration,
 }
@@ -61,7 +61,7 @@ struct Attempt {
     /// Whether the client still waits for the response.
     is_pending: bool,
     /// Whether it is a query that goes to the own node only because that is local.
-    is_local_query: bool,
+    is_local_shortcut: bool,
 }
 
 struct Redirect {
@@ -93,13 +93,13 @@ impl Attempts {
             Some(_) | None => None,
         };
         self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
-        let is_last_node_healthy = self.last_attempt.as_ref().is_some_and(|last_attempt| {
-            !is_recent(self.suspected_at.get(&last_attempt.to), FAILED_NODE_AVOIDANCE)
+        let is_redirect_trusted = self.last_attempt.as_ref().is_some_and(|last_attempt| {
+            !is_recent(self.suspected_at.get(&last_attempt.to), SUSPICION_WINDOW)
         });
-        let is_first_query = id.attempt == 1 && matches!(request, Request::Query { .. });
-        let is_local_query =
-            is_first_query && self.local_node.as_ref() == Some(to) && self.prefers_remote_node;
-        self.last_attempt = Some(Attempt { id, to: to.clone(), is_pending: true, is_local_query });
+        let is_first_query_attempt = id.attempt == 1 && matches!(request, Request::Query { .. });
+        let is_local_shortcut =
+            is_first_query_attempt && self.local_node.as_ref() == Some(to) && self.prefers_remote_node;
+        self.last_attempt = Some(Attempt { id, to: to.clone(), is_pending: true, is_local_shortcut });
         self.sent_at.retain(|earlier, _| earlier.request == id.request);
         self.sent_at.insert(id, now);
         self.session = None;
@@ -117,11 +117,11 @@ impl Attempts {
         let description = if self.redirects_in_a_row > 1 {
             "follows one redirect after another without a pause"
         } else if redirect_target.as_ref() == Some(to)
-            && is_last_node_healthy
-            && is_recent(self.failed_at.get(to), RECENT_FAILURE_WINDOW)
+            && is_redirect_trusted
+            && is_recent(self.remote_failed_at.get(to), RECENT_FAILURE_WINDOW)
         {
             "follows a redirect to a node that has just failed"
-        } else if is_local_query && is_recent(self.local_failed_at.as_ref(), RECENT_FAILURE_WINDOW) {
+        } else if is_local_shortcut && is_recent(self.local_query_failed_at.as_ref(), RECENT_FAILURE_WINDOW) {
             "sends another query to the node in its process, which has just failed one"
         } else {
             return Ok(());
@@ -157,18 +157,18 @@ impl Attempts {
             self.suspected_at.insert(last_attempt.to.clone(), now);
         }
         if has_failed && !is_local {
-            self.failed_at.insert(last_attempt.to.clone(), now);
+            self.remote_failed_at.insert(last_attempt.to.clone(), now);
         } else {
-            self.failed_at.remove(&last_attempt.to);
+            self.remote_failed_at.remove(&last_attempt.to);
         }
         if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(leader), .. })) = outcome {
             self.redirect = Some(Redirect { received_at: now, target: leader.clone() });
         }
         let is_served = !has_failed && !matches!(outcome, Ok(Reply::Rejected(_)));
-        if !last_attempt.is_local_query {
+        if !last_attempt.is_local_shortcut {
             self.prefers_remote_node = is_served && !is_local;
         } else if !is_served {
-            self.local_failed_at = Some(now);
+            self.local_query_failed_at = Some(now);
         }
     }
 
@@ -181,7 +181,7 @@ impl Attempts {
     ) -> Verdict {
         self.abandon(now);
         if let Ok(Reply::Opened { session }) = result {
-            self.lifetimes.insert(*session, self.requested_lifetime);
+            self.session_lifetimes.insert(*session, self.requested_lifetime);
             self.session = Some(*session);
         }
         if result.is_err() {
@@ -190,8 +190,10 @@ impl Attempts {
         let Some(session) = self.session else { return Ok(()) };
         let lease_end = machine.session(session).and_then(|session_state| session_state.time().until());
         // A client relies on nine tenths of the lifetime.
-        let expected_lease_end =
-            self.lifetimes.get(&session).map(|lifetime| self.answered_attempt_sent_at + *lifetime / 10 * 9);
+        let expected_lease_end = self
+            .session_lifetimes
+            .get(&session)
+            .map(|lifetime| self.answered_attempt_sent_at + *lifetime / 10 * 9);
         if let Some(lease_end) = lease_end
             && let Some(expected_lease_end) = expected_lease_end
             && lease_end != expected_lease_end

@@ -15,25 +15,25 @@ use crate::cluster::scenario::shape::Shape;
 const ELECTIONS_MAX: u64 = 3;
 
 /// Time after the last fault in which a cluster should have formed, in milliseconds.
-const BOOTSTRAP_MILLIS: u64 = 5000;
+const BOOTSTRAP_TIMEOUT_MS: u64 = 5000;
 
 impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn on_call(&mut self, report: CallReport) {
-        let began = Duration::from_nanos(report.began);
+        let began_at = Duration::from_nanos(report.began);
         let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
-        if !period.contains(&began) || !period.contains(&self.now) {
+        if !period.contains(&began_at) || !period.contains(&self.now) {
             return;
         }
         let Some(failure) = report.failure else { return self.count_check(rule) };
-        if report.may_follow_suspension && self.service.was_suspended(began) {
+        if report.may_follow_suspension && self.service.was_suspended(began_at) {
             return self.exempt(Exemption::AccessSuspended);
         }
         let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
-        if needs_topic && report.may_follow_suspension && self.service.was_denied_by_slow_node(began) {
+        if needs_topic && report.may_follow_suspension && self.service.was_denied_by_slow_node(began_at) {
             return self.exempt(Exemption::OutdatedPolicy);
         }
-        let has_lost_session = self.service.old_session_refused_at.is_some_and(|at| began <= at);
+        let has_lost_session = self.service.ownerless_session_refused_at.is_some_and(|at| began_at <= at);
         if has_lost_session && report.may_follow_suspension && report.needs == Needs::Quorum {
             return self.exempt(Exemption::OwnerlessLease);
         }
@@ -43,13 +43,13 @@ impl Checkers {
         }
         self.service.faulty_nodes.extend(removed_nodes);
         self.service.on_placement(self.replayed_log.metadata(), self.now);
-        if let Some(exemption) = self.service.exemption(&report.needs, began) {
+        if let Some(exemption) = self.service.exemption(&report.needs, began_at) {
             return self.exempt(exemption);
         }
         let Service { faulty_nodes, stopped_node, .. } = &self.service;
         let unavailable_nodes: Vec<u64> = faulty_nodes.iter().chain(stopped_node).copied().collect();
         let mut description = format!(
-            "from {began:?} to {:?}, with only the nodes {unavailable_nodes:?} out, {failure}",
+            "from {began_at:?} to {:?}, with only the nodes {unavailable_nodes:?} out, {failure}",
             self.now
         );
         if let Needs::Topic(name) | Needs::Commit(name) | Needs::SteadyLeaders(name) = &report.needs
@@ -121,7 +121,7 @@ impl Checkers {
         // The write that forms a cluster can fail, and the only disk that has it can be damaged.
         let has_had_leader = self.latest_leader != Leadership::default();
         let cluster_exists = has_had_leader || (1..=shape.initial_members()).any(|node| self.is_member(node));
-        let is_overdue = now_ms >= shape.faults_until + BOOTSTRAP_MILLIS;
+        let is_overdue = now_ms >= shape.faults_until + BOOTSTRAP_TIMEOUT_MS;
         if !is_overdue || cluster_exists {
             return Vec::new();
         }

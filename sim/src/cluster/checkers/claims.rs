@@ -19,7 +19,7 @@ impl Checkers {
         if !has_state {
             self.exempt(Exemption::UncheckedRead);
         } else if let Some(model) = &mut self.model {
-            model.claim(claim, self.last_index);
+            model.record_claim(claim, self.last_index);
         }
     }
 
@@ -41,7 +41,7 @@ impl Checkers {
         let Some(model) = &mut self.model else { return };
         let replayed = Replayed {
             cluster: self.replayed_log.state_at(entry.at.index),
-            ordered: self.replayed_log.last_metadata_command(),
+            metadata_command: self.replayed_log.last_metadata_command(),
             members: self.committed.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),
         };

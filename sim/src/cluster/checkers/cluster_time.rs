@@ -21,10 +21,10 @@ use super::{Rule, Verdict, broken};
 const ROUNDING_TOLERANCE: Duration = Duration::from_millis(10);
 
 /// If heartbeats are at most this far apart, no follower suspects its leader, whatever its election timeout is.
-const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(90);
+const HARMLESS_HEARTBEAT_GAP: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
-pub const LONG_SESSION: Duration = Duration::from_secs(3000);
+pub const LONG_SESSION_LIFETIME: Duration = Duration::from_secs(3000);
 /// Most of a leader's idle time that cluster time may lose while a deadline is pending: five seconds, plus a margin for the time in
 /// which a leader has no quorum.
 const LOST_TIME_MAX: Duration = Duration::from_secs(7);
@@ -87,7 +87,7 @@ struct EntryLag {
 /// Remembers when the leaders appended their entries.
 #[derive(Default)]
 pub struct ClusterTime {
-    /// Like [`HEARTBEAT_GAP_MAX`], but for the election timeout of this cluster.
+    /// Like [`HARMLESS_HEARTBEAT_GAP`], but for the election timeout of this cluster.
     heartbeat_gap_max: Duration,
     /// Simulated time at which the log of the leader of a term first reached an index.
     appended_at: SortedMap<(Term, LogIndex), Duration>,
@@ -97,7 +97,7 @@ pub struct ClusterTime {
     most_lagging: Option<EntryLag>,
     follower_idle_periods: SortedMap<u64, FollowerIdlePeriod>,
     /// Time that the leader of each term must add to the cluster time of its last entry before the election.
-    owed_time: SortedMap<Term, OwedTime>,
+    owed_time_by_term: SortedMap<Term, OwedTime>,
     /// Index and cluster time of the last committed entry that has a cluster time.
     last_timed_entry: EntryTime,
     /// Simulated time at which `last_timed_entry` was appended.
@@ -176,7 +176,7 @@ impl ClusterTime {
                 let Some(heartbeat_at) = idle.unanswered_heartbeat_at.take() else { return };
                 let previous_heartbeat_at =
                     core::mem::replace(&mut idle.last_answered_heartbeat_at, heartbeat_at);
-                let gap_max = self.heartbeat_gap_max.max(HEARTBEAT_GAP_MAX);
+                let gap_max = self.heartbeat_gap_max.max(HARMLESS_HEARTBEAT_GAP);
                 let has_kept_leader = heartbeat_at <= previous_heartbeat_at + gap_max;
                 if has_kept_leader {
                     idle.until = previous_heartbeat_at;
@@ -187,9 +187,10 @@ impl ClusterTime {
                     && since.index > idle.snapshot_index
                 {
                     let duration = idle.until.saturating_sub(since.time);
-                    self.owed_time.insert(soft_state.term, OwedTime { after_index: since.index, duration });
+                    self.owed_time_by_term
+                        .insert(soft_state.term, OwedTime { after_index: since.index, duration });
                 } else {
-                    self.owed_time.remove(&soft_state.term);
+                    self.owed_time_by_term.remove(&soft_state.term);
                 }
             }
             _ => {}
@@ -197,12 +198,12 @@ impl ClusterTime {
     }
 
     /// Forgets the terms after `term`. A sole voter leads before its vote is durable, so it may use those terms again.
-    pub fn forget_after(&mut self, term: Term) {
+    pub fn forget_terms_after(&mut self, term: Term) {
         self.appended_at.retain(|(entry_term, _), _| *entry_term <= term);
     }
 
     /// Checks the next committed entry, before which the cluster has this feature level.
-    pub fn on_commit(&mut self, at: Position, content: Option<&Content>, level: u16) -> Verdict {
+    pub fn on_commit(&mut self, at: Position, content: Option<&Content>, feature_level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         let entry_time = time.elapsed();
@@ -227,12 +228,12 @@ impl ClusterTime {
             );
             return broken(Rule::Leases, description);
         }
-        if level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION) {
+        if feature_level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION_LIFETIME) {
             self.has_long_session = true;
         }
 
         // The first entry with a cluster time in a term includes the time that its leader owes.
-        if let Some(owed) = self.owed_time.remove(&at.term)
+        if let Some(owed) = self.owed_time_by_term.remove(&at.term)
             && owed.after_index == previous_entry.index
             && entry_time + ROUNDING_TOLERANCE < previous_entry.time + owed.duration
         {

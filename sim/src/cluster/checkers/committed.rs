@@ -25,7 +25,7 @@ pub struct Committed {
     /// in that term or an earlier one.
     log: SortedMap<LogIndex, (Prefix, Term)>,
     /// Index up to which the commits of each node were checked.
-    checked_until: SortedMap<u64, LogIndex>,
+    last_checked_index: SortedMap<u64, LogIndex>,
     /// Learners that were demoted from voters. The value is whether the learner was suspended since.
     demoted_learners: SortedMap<NodeId, bool>,
     /// Entries that were committed since the last call of [`Committed::take_new_commits`].
@@ -60,7 +60,7 @@ impl Committed {
 
     /// Records that the disk of `node` was emptied. Its commits are checked again from the start.
     pub fn on_disk_wiped(&mut self, node: u64) {
-        self.checked_until.remove(&node);
+        self.last_checked_index.remove(&node);
     }
 
     /// Returns the membership after the last committed change.
@@ -79,30 +79,30 @@ impl Committed {
     }
 
     /// Checks whether a node was demoted from voter to learner and not promoted since, in a cluster at this feature level.
-    pub fn is_demoted(&self, node: NodeId, level: u16) -> bool {
+    pub fn is_demoted(&self, node: NodeId, feature_level: u16) -> bool {
         /// Lowest feature level at which a demotion outlasts a suspension.
         const ROLE_KEEPING_LEVEL: u16 = 6;
         self.demoted_learners
             .get(&node)
-            .is_some_and(|was_suspended| !was_suspended || level >= ROLE_KEEPING_LEVEL)
+            .is_some_and(|was_suspended| !was_suspended || feature_level >= ROLE_KEEPING_LEVEL)
     }
 
-    /// Checks the entries that `node` has committed. `commit` is its commit index, limited to the entries on its own
+    /// Checks the entries that `node` has committed. `commit_index` is its commit index, limited to the entries on its own
     /// disk, and `term` is its present term.
-    pub fn advance(
+    pub fn check_commits(
         &mut self,
         node: u64,
-        commit: LogIndex,
+        commit_index: LogIndex,
         term: Term,
         logs: &LogMatching,
         disks: &DurablePromise,
     ) -> Verdict {
-        let checked_until = self.checked_until.get(&node).copied().unwrap_or_default();
+        let last_checked_index = self.last_checked_index.get(&node).copied().unwrap_or_default();
         // After a restart the commit index starts lower. Entries that were checked before need no second check.
-        let mut index = checked_until.next().max(logs.start(node));
-        while index <= commit {
+        let mut index = last_checked_index.next().max(logs.first_index(node));
+        while index <= commit_index {
             let Some(prefix) = logs.prefix(node, index) else { break };
-            self.checked_until.insert(node, index);
+            self.last_checked_index.insert(node, index);
             match self.log.get(&index) {
                 Some((committed_prefix, _)) if *committed_prefix == prefix => {}
                 Some((committed_prefix, _)) => {
@@ -163,11 +163,11 @@ impl Committed {
 
     /// Checks that `node`, which has rewritten its log from `first_rewritten_index` on, still has all entries that it committed.
     pub fn check_rewrite(&self, node: u64, first_rewritten_index: LogIndex, logs: &LogMatching) -> Verdict {
-        let Some(checked_until) = self.checked_until.get(&node) else { return Ok(()) };
-        if first_rewritten_index > *checked_until {
+        let Some(last_checked_index) = self.last_checked_index.get(&node) else { return Ok(()) };
+        if first_rewritten_index > *last_checked_index {
             return Ok(());
         }
-        for (index, (expected, _)) in self.log.range(first_rewritten_index..=*checked_until) {
+        for (index, (expected, _)) in self.log.range(first_rewritten_index..=*last_checked_index) {
             if logs.prefix(node, *index) != Some(*expected) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
                 return broken(Rule::Committed, description);
@@ -182,7 +182,7 @@ impl Committed {
     }
 
     /// Returns the last index that was certainly committed in a term before `term`.
-    pub fn last_before(&self, term: Term) -> Option<LogIndex> {
+    pub fn last_committed_before(&self, term: Term) -> Option<LogIndex> {
         self.log.iter().rfind(|(_, (_, committed_in))| *committed_in < term).map(|(index, _)| *index)
     }
 }
@@ -194,56 +194,56 @@ pub(super) mod tests {
     use rivven_cluster::id::WriteId;
     use rivven_cluster::node::WriteBatch;
 
-    fn written(promises: &mut DurablePromise, node: u64, batch: &WriteBatch) {
-        promises.on_write(node, batch).unwrap();
-        promises.on_written(node, WriteId::default());
+    fn write_durably(disks: &mut DurablePromise, node: u64, batch: &WriteBatch) {
+        disks.on_write(node, batch).unwrap();
+        disks.on_written(node, WriteId::default());
     }
 
     /// Returns the disks of nodes that have the entry `a` at index 2.
-    pub fn holding_one_entry(nodes: &[u64]) -> DurablePromise {
-        let mut promises = DurablePromise::default();
+    pub fn disks_with_one_entry(nodes: &[u64]) -> DurablePromise {
+        let mut disks = DurablePromise::default();
         for node in nodes {
-            written(&mut promises, *node, &birth());
-            written(&mut promises, *node, &batch(vec![entry(2, 2, "a")]));
+            write_durably(&mut disks, *node, &birth());
+            write_durably(&mut disks, *node, &batch(vec![entry(2, 2, "a")]));
         }
-        promises
+        disks
     }
 
     #[test]
     fn commit_without_a_durable_quorum_is_a_violation() {
         let mut logs = founded(&[1, 2, 3]);
-        let mut promises = DurablePromise::default();
-        let one = batch(vec![entry(2, 2, "a")]);
+        let mut disks = DurablePromise::default();
+        let one_entry = batch(vec![entry(2, 2, "a")]);
         for node in 1..=3 {
-            written(&mut promises, node, &birth());
+            write_durably(&mut disks, node, &birth());
         }
-        logs.on_written(1, &one).unwrap();
-        written(&mut promises, 1, &one);
+        logs.on_written(1, &one_entry).unwrap();
+        write_durably(&mut disks, 1, &one_entry);
         let mut checker = Committed::new(3);
-        assert_eq!(checker.advance(1, LogIndex::new(1), Term::new(2), &logs, &promises), Ok(()));
-        assert!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises).is_err());
-        written(&mut promises, 2, &one);
-        assert_eq!(Committed::new(3).advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));
+        assert_eq!(checker.check_commits(1, LogIndex::new(1), Term::new(2), &logs, &disks), Ok(()));
+        assert!(checker.check_commits(1, LogIndex::new(2), Term::new(2), &logs, &disks).is_err());
+        write_durably(&mut disks, 2, &one_entry);
+        assert_eq!(Committed::new(3).check_commits(1, LogIndex::new(2), Term::new(2), &logs, &disks), Ok(()));
     }
 
     #[test]
     fn different_entry_at_a_committed_index_is_a_violation() {
         let mut logs = founded(&[1, 2]);
-        let promises = holding_one_entry(&[1, 2]);
+        let disks = disks_with_one_entry(&[1, 2]);
         logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.on_written(2, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut checker = Committed::new(2);
-        assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));
-        assert!(checker.advance(2, LogIndex::new(2), Term::new(2), &logs, &promises).is_err());
+        assert_eq!(checker.check_commits(1, LogIndex::new(2), Term::new(2), &logs, &disks), Ok(()));
+        assert!(checker.check_commits(2, LogIndex::new(2), Term::new(2), &logs, &disks).is_err());
     }
 
     #[test]
     fn overwriting_a_committed_entry_is_a_violation() {
         let mut logs = founded(&[1]);
-        let promises = holding_one_entry(&[1]);
+        let disks = disks_with_one_entry(&[1]);
         logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         let mut checker = Committed::new(1);
-        assert_eq!(checker.advance(1, LogIndex::new(2), Term::new(2), &logs, &promises), Ok(()));
+        assert_eq!(checker.check_commits(1, LogIndex::new(2), Term::new(2), &logs, &disks), Ok(()));
         assert_eq!(checker.check_rewrite(1, LogIndex::new(2), &logs), Ok(()));
         logs.on_written(1, &batch(vec![entry(2, 3, "b")])).unwrap();
         assert!(checker.check_rewrite(1, LogIndex::new(2), &logs).is_err());

@@ -17,14 +17,14 @@ use super::{Rule, Verdict, broken};
 /// Time for which an acknowledged snapshot chunk shows that a transfer makes progress.
 const PROGRESS_WINDOW: Duration = Duration::from_millis(50);
 /// Upper bound of the memory that an entry takes besides its command, in bytes.
-const ENTRY_OVERHEAD: u64 = 200;
+const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
 #[derive(Default)]
 pub struct Compaction {
     /// Bytes of entries that a node may keep although its snapshot covers them, or the size of the snapshot if that is larger.
     /// `None` if the setting is not known.
-    retained_bytes: Option<u64>,
+    retained_bytes_max: Option<u64>,
     /// Length of the command in each committed entry.
     command_lengths: SortedMap<LogIndex, u64>,
     nodes: SortedMap<u64, NodeLog>,
@@ -52,8 +52,8 @@ struct Transfer {
 
 impl Compaction {
     /// Creates the checker for nodes that keep so many bytes of entries behind a snapshot.
-    pub fn new(retained_bytes: u64) -> Compaction {
-        Compaction { retained_bytes: Some(retained_bytes), ..Compaction::default() }
+    pub fn new(retained_bytes_max: u64) -> Compaction {
+        Compaction { retained_bytes_max: Some(retained_bytes_max), ..Compaction::default() }
     }
 
     /// Records that a process of `node` started.
@@ -126,19 +126,19 @@ impl Compaction {
         let has_new_snapshot = core::mem::take(&mut log.has_new_snapshot);
         let Some(previous_first_index) = previous_first_index else { return Ok(()) };
         let Some(first_index) = first_index else { return Ok(()) };
-        let Some(retained_bytes) = self.retained_bytes else { return Ok(()) };
+        let Some(retained_bytes_max) = self.retained_bytes_max else { return Ok(()) };
         if !has_new_snapshot || first_index <= previous_first_index {
             return Ok(());
         }
         let snapshot_index = log.snapshot_index;
-        let bytes_max = retained_bytes.max(log.snapshot_bytes);
+        let kept_bytes_max = retained_bytes_max.max(log.snapshot_bytes);
         let command_bytes_in = |range: RangeInclusive<LogIndex>| {
             let lengths =
                 self.command_lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
             lengths.map(|(_, length)| length).sum::<u64>()
         };
         let kept_bytes = command_bytes_in(first_index..=snapshot_index);
-        if kept_bytes > bytes_max {
+        if kept_bytes > kept_bytes_max {
             let description = format!(
                 "node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {snapshot_index}"
             );
@@ -152,10 +152,10 @@ impl Compaction {
                 acknowledged_at.is_some_and(|acknowledged_time| now <= acknowledged_time + PROGRESS_WINDOW);
             let needed_entry_count = snapshot_index.value().saturating_sub(sent_snapshot_index.value());
             let needed_bytes = command_bytes_in(sent_snapshot_index.next()..=snapshot_index)
-                + needed_entry_count * ENTRY_OVERHEAD;
+                + needed_entry_count * ENTRY_OVERHEAD_BYTES;
             let drops_needed_entries = (previous_first_index..first_index)
                 .contains(&sent_snapshot_index.next())
-                && needed_bytes <= bytes_max;
+                && needed_bytes <= kept_bytes_max;
             if are_lengths_known && is_active && drops_needed_entries {
                 let description = format!(
                     "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"

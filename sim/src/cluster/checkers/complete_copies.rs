@@ -22,7 +22,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::{Rule, Verdict, broken};
 
 /// Number of metadata commands for which the active nodes are kept. No command waits in a log behind more than so many.
-const HISTORY_MAX: usize = 200;
+const HISTORY_COMMANDS_MAX: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
 pub struct CompleteCopies {
@@ -48,7 +48,7 @@ pub struct CompleteCopies {
 struct PartitionHistory {
     record: Partition,
     /// The value of `command_count` when the record last changed.
-    since_command: u64,
+    changed_at_command: u64,
     /// Lowest `min_in_sync` of its topic since then.
     min_in_sync: usize,
 }
@@ -89,7 +89,7 @@ impl CompleteCopies {
             self.partitions.clear();
             self.active_node_history.clear();
             let topics: Vec<TopicId> = self.state.metadata().topics().map(|(topic, _)| topic).collect();
-            self.record_deltas(topics.into_iter().map(Delta::Topic));
+            self.update_histories(topics.into_iter().map(Delta::Topic));
         }
     }
 
@@ -99,7 +99,7 @@ impl CompleteCopies {
     }
 
     /// Returns an entry that is on some disk and not applied here yet.
-    pub fn content(&self, at: Position) -> Option<&Content> {
+    pub fn unapplied_content(&self, at: Position) -> Option<&Content> {
         self.unapplied_entries.get(&at)
     }
 
@@ -129,7 +129,7 @@ impl CompleteCopies {
     }
 
     /// Returns the active version of the state machine.
-    pub fn version(&self) -> u16 {
+    pub fn state_machine_version(&self) -> u16 {
         // A cluster that has recorded no rules runs the first version.
         self.state.rules().map_or(1, |rules| rules.version)
     }
@@ -154,12 +154,12 @@ impl CompleteCopies {
             Content::Command(command) if command.is_empty() => {}
             Content::Command(command) => {
                 let applied = self.state.apply(at, &command, |_| bytes::Bytes::new());
-                if let Applied::Metadata(ordered) = applied {
-                    let has_changed = ordered.answer == Ok(Outcome::Changed);
+                if let Applied::Metadata(committed) = applied {
+                    let has_changed = committed.answer == Ok(Outcome::Changed);
                     let verdict =
-                        if has_changed { self.check_reassignment(at, &ordered.command) } else { Ok(()) };
-                    self.record_deltas(ordered.deltas.iter().cloned());
-                    self.last_metadata_command = Some(*ordered);
+                        if has_changed { self.check_reassignment(at, &committed.command) } else { Ok(()) };
+                    self.update_histories(committed.deltas.iter().cloned());
+                    self.last_metadata_command = Some(*committed);
                     return verdict;
                 }
             }
@@ -168,11 +168,11 @@ impl CompleteCopies {
     }
 
     /// Records the changes of the last metadata command.
-    fn record_deltas(&mut self, deltas: impl IntoIterator<Item = Delta>) {
+    fn update_histories(&mut self, deltas: impl IntoIterator<Item = Delta>) {
         self.command_count += 1;
         for delta in deltas {
             if let Delta::Partition(id) | Delta::MayHaveLost(id) = delta {
-                self.record_partition(id);
+                self.update_partition_history(id);
             }
             // After a change of a topic, all its partitions are updated, including those that no longer exist.
             let (Delta::Topic(topic) | Delta::TopicGone(topic)) = delta else { continue };
@@ -181,19 +181,19 @@ impl CompleteCopies {
             let tracked_partitions = self.partitions.range(PartitionId { topic, number: 0 }..);
             let tracked_count = tracked_partitions.take_while(|(id, _)| id.topic == topic).count();
             for number in (0..).take(partition_count.max(tracked_count)) {
-                self.record_partition(PartitionId { topic, number });
+                self.update_partition_history(PartitionId { topic, number });
             }
         }
         let nodes = self.state.metadata().nodes();
         let active_nodes =
             nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);
         self.active_node_history.push_back(active_nodes.collect());
-        let excess = self.active_node_history.len().saturating_sub(HISTORY_MAX);
+        let excess = self.active_node_history.len().saturating_sub(HISTORY_COMMANDS_MAX);
         self.active_node_history.drain(..excess);
     }
 
     /// Updates the history of a partition from the current metadata.
-    fn record_partition(&mut self, id: PartitionId) {
+    fn update_partition_history(&mut self, id: PartitionId) {
         let metadata = self.state.metadata();
         let Some(record) = metadata.partition(id) else {
             self.partitions.remove(&id);
@@ -207,7 +207,7 @@ impl CompleteCopies {
             Some(_) | None => {
                 let history = PartitionHistory {
                     record: record.clone(),
-                    since_command: self.command_count,
+                    changed_at_command: self.command_count,
                     min_in_sync,
                 };
                 self.partitions.insert(id, history);
@@ -223,7 +223,7 @@ impl CompleteCopies {
         if history.record.epoch != epoch {
             return Ok(());
         }
-        let commands_since_change = to_usize(self.command_count - history.since_command + 1);
+        let commands_since_change = to_usize(self.command_count - history.changed_at_command + 1);
         let mut active_sets = self.active_node_history.iter().rev().take(commands_since_change);
         if active_sets.any(|active_nodes| history.keeps_enough_copies(active_nodes, &new_record.replicas)) {
             return Ok(());

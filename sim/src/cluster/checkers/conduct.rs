@@ -13,8 +13,8 @@ use crate::cluster::app::recorded::Recorded;
 
 impl Checkers {
     /// Checks an output of `node`. Most of these checks skip a node that runs an earlier release.
-    pub(super) fn check_conduct(&mut self, node: u64, output: &Output) {
-        if self.service.is_slow(node) && self.access.denies_records_by_suspension(node, output) {
+    pub(super) fn check_output_conduct(&mut self, node: u64, output: &Output) {
+        if self.service.has_slow_disk(node) && self.access.denies_records_by_suspension(node, output) {
             self.service.on_slow_denial(self.now);
         }
         let verdict = self.access.on_output(node, output);
@@ -30,7 +30,7 @@ impl Checkers {
                 self.record_check(Rule::Conservation, verdict);
             }
         }
-        if !self.features.is_current(node) {
+        if !self.features.supports_latest_level(node) {
             return;
         }
         let verdict = self.links.on_output(node, output).and(self.forwards.on_output(node, output));

@@ -50,7 +50,7 @@ impl Conservation {
     }
 
     /// Describes an overdue request to one of these nodes.
-    pub fn unanswered(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
+    pub fn describe_overdue_request(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
         nodes.iter().find_map(|node| {
             let (id, deadline) =
                 self.open_requests.get(node)?.iter().find(|(_, deadline)| **deadline <= now)?;
@@ -69,9 +69,9 @@ mod tests {
         let id = RequestId::new(7);
         let nodes = [1].into();
         checker.on_request(1, id, &Request::Status, Duration::ZERO);
-        assert!(checker.unanswered(&nodes, Duration::ZERO).is_some());
+        assert!(checker.describe_overdue_request(&nodes, Duration::ZERO).is_some());
         assert_eq!(checker.on_reply(1, id), Ok(()));
-        assert_eq!(checker.unanswered(&nodes, Duration::ZERO), None);
+        assert_eq!(checker.describe_overdue_request(&nodes, Duration::ZERO), None);
         assert!(checker.on_reply(1, id).is_err());
     }
 }

@@ -40,7 +40,7 @@ pub struct Controller {
     /// Nodes that were removed, or whose disks were ever short of space. A plan skips changes that add a replica there.
     pub(super) unsuitable_nodes: BTreeSet<u64>,
     /// Members that are suspended now. A plan skips changes that add a replica there, too.
-    pub(super) suspended: BTreeSet<NodeId>,
+    pub(super) suspended_nodes: BTreeSet<NodeId>,
 }
 
 /// The transfer of a partition's records to a new replica.
@@ -57,18 +57,18 @@ impl Controller {
     }
 
     /// Checks a committed command. `state` is the state after it.
-    pub fn on_command(&mut self, ordered: &Ordered, state: &ClusterState) -> Verdict {
-        self.check_repetition(ordered)?;
-        self.check_registration(ordered, state.metadata())?;
-        self.check_late_proposals(ordered, state.metadata())?;
-        check_level(ordered, state)?;
-        self.check_plan(ordered, state.metadata())
+    pub fn on_command(&mut self, committed: &Ordered, state: &ClusterState) -> Verdict {
+        self.check_repetition(committed)?;
+        self.check_registration(committed, state.metadata())?;
+        self.check_late_proposals(committed, state.metadata())?;
+        check_feature_level(committed, state)?;
+        self.check_plan(committed, state.metadata())
     }
 
     /// Checks that a node that returns with another disk is not eligible to lead (KIP-966).
-    fn check_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        let Command::RegisterNode(registration) = &ordered.command else { return Ok(()) };
-        if ordered.answer.is_err() {
+    fn check_registration(&mut self, committed: &Ordered, metadata: &Metadata) -> Verdict {
+        let Command::RegisterNode(registration) = &committed.command else { return Ok(()) };
+        if committed.answer.is_err() {
             return Ok(());
         }
         let node = registration.node;
@@ -87,9 +87,9 @@ impl Controller {
 
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
     /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
-    fn check_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+    fn check_late_proposals(&mut self, committed: &Ordered, metadata: &Metadata) -> Verdict {
         // The node that this command has fenced, or has unfenced after a restart, with the node epoch that is now stale.
-        let stale_registration = match (&ordered.command, &ordered.answer) {
+        let stale_registration = match (&committed.command, &committed.answer) {
             (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
             (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
                 match self.unfenced_epochs.insert(*node, *epoch) {
@@ -105,11 +105,11 @@ impl Controller {
             .find_map(|partition| isr_expansion(metadata, partition, node, stale_epoch));
         let Some(alteration) = alteration else { return Ok(()) };
         let late_proposal = Command::AlterPartition(alteration);
-        let (answer, _) = metadata.clone().apply(ordered.at.index.next(), &late_proposal);
+        let (answer, _) = metadata.clone().apply(committed.at.index.next(), &late_proposal);
         if answer.is_ok() {
             return broken(
                 Rule::Metadata,
-                format!("after {:?}, {late_proposal:?} is accepted", ordered.command),
+                format!("after {:?}, {late_proposal:?} is accepted", committed.command),
             );
         }
         Ok(())
@@ -122,7 +122,8 @@ impl Controller {
         if !is_from_controller {
             return Ok(());
         }
-        let Some(((term, _), leader_applied)) = self.applied_at_append.range((at.term, at.index)..).next()
+        let Some(((term, _), leader_applied_index)) =
+            self.applied_at_append.range((at.term, at.index)..).next()
         else {
             return Ok(());
         };
@@ -132,7 +133,7 @@ impl Controller {
         self.recent_commands.push_back((*at, command.clone()));
         self.recent_commands.drain(..self.recent_commands.len().saturating_sub(RECENT_COMMANDS_MAX));
         let is_unapplied_duplicate = |(recent_at, recent_command): &&(Position, Command)| {
-            recent_at.term == at.term && recent_at.index > *leader_applied && recent_command == command
+            recent_at.term == at.term && recent_at.index > *leader_applied_index && recent_command == command
         };
         match self.recent_commands.iter().filter(is_unapplied_duplicate).count() {
             ..=UNAPPLIED_DUPLICATES_MAX => Ok(()),
@@ -160,14 +161,14 @@ impl Controller {
 
     /// Checks that a plan does not finish while one of its changes could still start.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no plan")]
-    fn check_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
-        for delta in &ordered.deltas {
+    fn check_plan(&mut self, committed: &Ordered, metadata: &Metadata) -> Verdict {
+        for delta in &committed.deltas {
             if let Delta::Partition(id) = delta {
                 self.pending_changes.remove(id);
             }
         }
-        let has_changed = ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
-        match &ordered.command {
+        let has_changed = committed.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
+        match &committed.command {
             Command::StartReassignment { partition, .. } if !has_changed => {
                 _ = self.rejected_partitions.insert(*partition)
             }
@@ -184,7 +185,7 @@ impl Controller {
                 let should_have_started = |change: &Change| {
                     !self.rejected_partitions.contains(&change.partition)
                         && !added_replicas(change).any(|node| self.unsuitable_nodes.contains(&node.value()))
-                        && !added_replicas(change).any(|node| self.suspended.contains(&node))
+                        && !added_replicas(change).any(|node| self.suspended_nodes.contains(&node))
                         && can_start(change, metadata)
                 };
                 if let Some(change) = pending_changes.find(should_have_started) {
@@ -193,7 +194,7 @@ impl Controller {
             }
             _ => {}
         }
-        for delta in &ordered.deltas {
+        for delta in &committed.deltas {
             if let Delta::Partition(id) = delta {
                 let source = leader_of(*id, metadata);
                 let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
@@ -202,8 +203,8 @@ impl Controller {
             }
         }
         self.pending_changes
-            .retain(|_, change| !added_replicas(change).any(|node| self.suspended.contains(&node)));
-        if ordered.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
+            .retain(|_, change| !added_replicas(change).any(|node| self.suspended_nodes.contains(&node)));
+        if committed.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
             self.pending_changes.retain(|_, change| can_start(change, metadata));
         }
         Ok(())
@@ -212,8 +213,8 @@ impl Controller {
 
 /// Checks that the feature level is not raised while a node in the member directory has yet to register, and so to say which level
 /// it supports.
-fn check_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
-    if !ordered.deltas.contains(&Delta::FeatureLevel) {
+fn check_feature_level(committed: &Ordered, state: &ClusterState) -> Verdict {
+    if !committed.deltas.contains(&Delta::FeatureLevel) {
         return Ok(());
     }
     match state.directory().iter().find(|(node, _)| state.metadata().node(*node).is_none()) {

@@ -27,7 +27,9 @@ use super::mutual_exclusion::{MutualExclusion, Tenure};
 use super::transactions::{Applied, Transactions};
 use super::watches::{Watched, Watches};
 use super::{Verdict, groups};
-use crate::cluster::app::formats::{SESSION_LIFETIME_SECONDS_MAX, is_transaction, transaction_in};
+use crate::cluster::app::formats::{
+    SESSION_LIFETIME_SECONDS_MAX, decode_transaction, is_modelled_transaction,
+};
 use crate::cluster::app::{Executed, SessionEnd, Ticket};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Shape;
@@ -219,7 +221,7 @@ impl Coordination {
             return;
         }
         let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
-        if let Some(transaction) = transaction_in(command) {
+        if let Some(transaction) = decode_transaction(command) {
             if let Some(session) = applied.session {
                 self.sessions.insert(index, session);
             }
@@ -233,7 +235,7 @@ impl Coordination {
     /// Records a command that a state machine has executed.
     pub fn on_execute(&mut self, executed: &Executed) {
         self.highest_applied = self.highest_applied.max(executed.index);
-        if executed.index > self.base_index && is_transaction(&executed.command) {
+        if executed.index > self.base_index && is_modelled_transaction(&executed.command) {
             self.transactions.record_answer(executed.index, &executed.answer);
         }
     }

@@ -104,13 +104,13 @@ impl Databases {
             let is_raised_by_survivor = version < context.version && context.index == self.adopted_until;
             version = context.version;
             let changes: &[&Change] =
-                if is_raised_by_survivor { &[&Change::Raise, change] } else { &[change] };
+                if is_raised_by_survivor { &[&Change::VersionRaised, change] } else { &[change] };
             for change in changes {
                 // The database may have only the first calls of its last entry.
                 let is_in_database =
                     context.index < contents.index || Contents::of(&reference)?.calls < contents.calls;
                 if is_in_database {
-                    change.make(context, &mut reference);
+                    change.replay(context, &mut reference);
                     if context.index == contents.index {
                         last_entry_call_count += 1;
                     }

@@ -120,7 +120,7 @@ impl Features {
     }
 
     /// Checks whether the process of `node` supports the latest feature level.
-    pub fn is_current(&self, node: u64) -> bool {
+    pub fn supports_latest_level(&self, node: u64) -> bool {
         self.nodes.get(&node).is_some_and(|levels| levels.current == FEATURE_LEVEL)
     }
 

@@ -8,9 +8,9 @@ use super::{Committed, LogMatching, Rule, Verdict, broken};
 ///
 /// A node that was paused may still win an old election. It may lack entries that were committed in later terms.
 pub(super) fn check(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
-    let Some(index) = committed.last_before(term) else { return Ok(()) };
+    let Some(index) = committed.last_committed_before(term) else { return Ok(()) };
     // By log matching, an equal prefix means that all entries before it are equal.
-    if index < logs.start(node) {
+    if index < logs.first_index(node) {
         // The entry is covered by a snapshot.
         return Ok(());
     }
@@ -30,7 +30,7 @@ pub(super) fn check(node: u64, term: Term, logs: &LogMatching, committed: &Commi
 
 #[cfg(test)]
 mod tests {
-    use super::super::committed::tests::holding_one_entry;
+    use super::super::committed::tests::disks_with_one_entry;
     use super::super::log_matching::tests::{batch, entry, founded};
     use super::*;
     use rivven_cluster::id::LogIndex;
@@ -38,12 +38,12 @@ mod tests {
     #[test]
     fn a_leader_without_a_committed_entry_is_a_violation() {
         let mut logs = founded(&[1, 2, 3]);
-        let promises = holding_one_entry(&[1, 2]);
+        let promises = disks_with_one_entry(&[1, 2]);
         logs.on_written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         logs.on_written(3, &batch(vec![entry(2, 3, "b")])).unwrap();
         let mut committed = Committed::new(3);
         let two = LogIndex::new(2);
-        committed.advance(1, two, Term::new(2), &logs, &promises).unwrap();
+        committed.check_commits(1, two, Term::new(2), &logs, &promises).unwrap();
         assert_eq!(check(1, Term::new(3), &logs, &committed), Ok(()));
         assert!(check(2, Term::new(3), &logs, &committed).is_err());
         assert!(check(3, Term::new(3), &logs, &committed).is_err());

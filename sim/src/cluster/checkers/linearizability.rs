@@ -29,17 +29,19 @@ pub(super) fn linearizable_around<A: Application>(
     survives: impl Fn(&Operation) -> bool,
 ) -> Result<Verdict, Undecided> {
     let calls_before =
-        history.operations().iter().filter(|operation| operation.called < loss_at_ns).filter_map(
+        history.operations().iter().filter(|operation| operation.called_ns < loss_at_ns).filter_map(
             |operation| {
-                if operation.returned.is_some_and(|returned| returned < loss_at_ns) {
+                if operation.returned_ns.is_some_and(|returned| returned < loss_at_ns) {
                     as_call(app, operation)
                 } else {
-                    Some((operation.called..NEVER_RETURNED, app.register(&operation.call, None)?))
+                    Some((operation.called_ns..NEVER_RETURNED, app.register(&operation.call, None)?))
                 }
             },
         );
-    let operations_after =
-        history.operations().iter().filter(|operation| operation.called >= loss_at_ns || survives(operation));
+    let operations_after = history
+        .operations()
+        .iter()
+        .filter(|operation| operation.called_ns >= loss_at_ns || survives(operation));
     let verdict_before = linearizable_calls(calls_before)?;
     let verdict_after = linearizable_calls(operations_after.filter_map(|operation| as_call(app, operation)))?;
     Ok(verdict_before.and(verdict_after))
@@ -48,9 +50,9 @@ pub(super) fn linearizable_around<A: Application>(
 /// Returns the call of an operation, with its times. There is none for a failed operation.
 fn as_call<A: Application>(app: &A, operation: &Operation) -> Option<(Range<u64>, RegisterCall)> {
     let (answer, returned) = match &operation.outcome {
-        Outcome::Done { answer, .. } => (Some(&answer[..]), operation.returned?),
+        Outcome::Done { answer, .. } => (Some(&answer[..]), operation.returned_ns?),
         Outcome::Failed { .. } => return None,
         Outcome::Unknown => (None, NEVER_RETURNED),
     };
-    Some((operation.called..returned, app.register(&operation.call, answer)?))
+    Some((operation.called_ns..returned, app.register(&operation.call, answer)?))
 }

@@ -17,13 +17,13 @@ pub struct Liveness;
 impl Liveness {
     /// Checks the history of a run whose faults ended at the times of its shape.
     pub fn check(shape: &Shape, history: &History) -> Verdict {
-        let Some(Operation { ticket, called, outcome, .. }) =
+        let Some(Operation { ticket, called_ns, outcome, .. }) =
             required_calls(shape, history).find(|operation| has_failed(operation))
         else {
             return Ok(());
         };
         let healed_phrase =
-            if *called < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
+            if *called_ns < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
         let bound_ms = shape.service_bound();
         broken(
             Rule::Liveness,
@@ -36,16 +36,16 @@ impl Liveness {
     pub(crate) fn serving_since_ms(shape: &Shape, history: &History, from_ms: u64) -> Option<u64> {
         let recent_calls = || {
             let oldest_ns = from_ms.saturating_sub(shape.timeout_after_faults()) * MILLISECOND;
-            history.operations().iter().rev().take_while(move |operation| operation.called >= oldest_ns)
+            history.operations().iter().rev().take_while(move |operation| operation.called_ns >= oldest_ns)
         };
         let last_failure_ns = recent_calls()
             .filter(|operation| has_failed(operation))
-            .filter_map(|operation| operation.returned)
+            .filter_map(|operation| operation.returned_ns)
             .max();
         let since_ns = last_failure_ns.unwrap_or_default().max(from_ms * MILLISECOND);
         let is_served = |client| {
             let mut client_calls = recent_calls()
-                .filter(|operation| operation.ticket.client == client && operation.called >= since_ns);
+                .filter(|operation| operation.ticket.client == client && operation.called_ns >= since_ns);
             client_calls.any(|operation| matches!(operation.outcome, Outcome::Done { .. }))
         };
         (1..=shape.clients).all(is_served).then_some(since_ns / MILLISECOND)
@@ -59,10 +59,10 @@ pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl It
     // In liveness mode, `Rule::Availability` covers the calls of that phase.
     let checks_quorum_phase = shape.trial != Some(Trial::Lasting);
     let all_recovered_at_ns = recovered_at_ns(shape.quorum_until);
-    history.operations().iter().filter(move |Operation { called, returned, .. }| {
+    history.operations().iter().filter(move |Operation { called_ns, returned_ns, .. }| {
         let is_in_quorum_phase =
-            quorum_phase.contains(called) && returned.is_some_and(|at| at < quorum_phase.end);
-        *called >= all_recovered_at_ns || (checks_quorum_phase && is_in_quorum_phase)
+            quorum_phase.contains(called_ns) && returned_ns.is_some_and(|at| at < quorum_phase.end);
+        *called_ns >= all_recovered_at_ns || (checks_quorum_phase && is_in_quorum_phase)
     })
 }
 

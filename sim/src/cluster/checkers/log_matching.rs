@@ -104,7 +104,7 @@ impl LogMatching {
     }
 
     /// Returns the index at which the log of `node` begins: its birth or a snapshot.
-    pub fn start(&self, node: u64) -> LogIndex {
+    pub fn first_index(&self, node: u64) -> LogIndex {
         LogIndex::new(self.logs.get(&node).map_or(0, |log| log.start))
     }
 

@@ -88,7 +88,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::after_loss::AfterLoss;
 pub(crate) use self::attempts::Attempts;
-pub use self::cluster_time::LONG_SESSION;
+pub use self::cluster_time::LONG_SESSION_LIFETIME;
 pub use self::committed::Committed;
 pub use self::complete_copies::CompleteCopies;
 pub use self::coordination::{Coordination, Observation};
@@ -203,7 +203,7 @@ pub struct Checkers {
     poison_indexes: BTreeSet<LogIndex>,
     compaction: Compaction,
     forwards: Forwards,
-    access: access::Permissions,
+    access: access::AccessControl,
     links: Links,
     controller: Controller,
     /// Length of the latest backup so far.

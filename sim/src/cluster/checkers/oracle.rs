@@ -15,7 +15,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
 use super::{Rule, StateMachineSafety, Verdict, broken};
-use crate::cluster::app::formats::is_transaction;
+use crate::cluster::app::formats::is_modelled_transaction;
 use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 
@@ -29,7 +29,7 @@ struct LatestCall {
 
 impl LatestCall {
     fn of(operation: &Operation) -> LatestCall {
-        LatestCall { called_ns: operation.called, ticket: operation.ticket }
+        LatestCall { called_ns: operation.called_ns, ticket: operation.ticket }
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn check<A: Application>(app: &A, history: &History, commands: &State
         let later_queries = queries.split_off(&index);
         check_queries(&machine, &queries, &mut latest_call)?;
         queries = later_queries;
-        if is_transaction(ticketed_command) {
+        if is_modelled_transaction(ticketed_command) {
             // The coordination workload has keys and rules of its own.
             continue;
         }
@@ -190,7 +190,7 @@ fn check_answer(
         );
         return broken(Rule::Oracle, description);
     }
-    if operation.returned.is_some_and(|returned| returned < latest_call.called_ns) {
+    if operation.returned_ns.is_some_and(|returned| returned < latest_call.called_ns) {
         let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
             latest_call.ticket

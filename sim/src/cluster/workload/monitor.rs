@@ -6,7 +6,7 @@ use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
 use super::actor::{Actor, Phase, WorkloadEvent, random_lifetime};
-use crate::cluster::checkers::{LONG_SESSION, Needs};
+use crate::cluster::checkers::{LONG_SESSION_LIFETIME, Needs};
 use crate::kit::runtime::MILLISECOND;
 
 /// Polls the health, as `rivven-cluster health` does, until the cluster has settled.
@@ -53,7 +53,7 @@ pub(super) async fn keep_lease(actor: Actor) {
 pub(super) async fn open_long_session(actor: Actor) {
     let client = actor.open_client(Caller::Client);
     while !actor.is_work_over() {
-        if actor.call(client.open_session(LONG_SESSION)).await.is_ok() {
+        if actor.call(client.open_session(LONG_SESSION_LIFETIME)).await.is_ok() {
             return;
         }
         actor.sleep_random_millis(100, 500).await;

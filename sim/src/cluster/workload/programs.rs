@@ -165,7 +165,7 @@ fn database_programs(
             programs.push(Box::pin(hoarder::fill_disks(new_actor(), hides_growth)));
         }
     }
-    if let Some(burst_at_ms) = app.burst_at() {
+    if let Some(burst_at_ms) = app.burst_at_ms() {
         for _ in 0..hoarder::HOARDER_COUNT {
             programs.push(Box::pin(hoarder::send_burst(new_actor(), burst_at_ms)));
         }

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::actor::{Actor, Phase};
-use crate::cluster::app::formats::{OPAQUE_FORMAT, ordered_value};
+use crate::cluster::app::formats::{OPAQUE_FORMAT, value_with_origin};
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, Needs, Rule};
 use crate::cluster::observe::coverage::Mark;
@@ -116,7 +116,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks, timeo
             let lets_producer_route = actor.one_in(4);
             for _ in 0..=actor.below(4) {
                 sequence += 1;
-                let mut value = ordered_value(actor.program_id, sequence);
+                let mut value = value_with_origin(actor.program_id, sequence);
                 let padding_bytes = actor.below(actor.shape().record_bytes_max + 1);
                 value.resize(value.len() + to_usize(padding_bytes), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
@@ -151,7 +151,7 @@ async fn produce_steadily(actor: Actor, manager: Arc<PartitionManager>) {
     while !actor.is_work_over() {
         if manager.with_metadata(|metadata| metadata.topic_named(FIRST_TOPIC).is_some()) {
             sequence += 1;
-            let record = Record { key: None, value: ordered_value(actor.program_id, sequence).into() };
+            let record = Record { key: None, value: value_with_origin(actor.program_id, sequence).into() };
             let partition_number = Some(0);
             pending_sends.spawn(send(
                 actor.clone(),

@@ -21,20 +21,20 @@ use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{Proposal, Ticket, caller_in, command_in};
 use rivven_cluster::sorted_map::SortedMap;
 
-use self::model::{PolicyModel, RequiredPermission, needs_of_command, needs_of_query};
+use self::model::{Permission, PolicyModel, permissions_for_command, permissions_for_query};
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::names::{PROGRAMS_CLIENT_NAME, TOPIC, grants_of_programs};
+use crate::cluster::app::names::{ANY_TOPIC, PROGRAMS_CLIENT_NAME, grants_of_programs};
 use crate::cluster::observe::questions::questions;
 
 /// Follows the policy in the committed log, and the requests of callers with a name.
 #[derive(Default)]
-pub struct Permissions {
+pub struct AccessControl {
     /// The policy after each committed change.
     policy_history: SortedMap<LogIndex, PolicyVersion>,
     /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
     requested_changes: Vec<Change>,
     /// Last committed index.
-    committed_index: LogIndex,
+    cluster_commit_index: LogIndex,
     /// Callers of the committed entries that have opened sessions.
     session_owners: SortedMap<LogIndex, Principal>,
     /// Callers of the other committed entries of tenants.
@@ -42,7 +42,7 @@ pub struct Permissions {
     /// Successes at indexes that are not known to be committed yet.
     unconfirmed_successes: SortedMap<LogIndex, Vec<PendingRequest>>,
     /// What the running process of each node knows, and the requests that it has not answered.
-    nodes: SortedMap<u64, Process>,
+    nodes: SortedMap<u64, ProcessState>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     pub(super) has_missed_entry: bool,
 }
@@ -51,21 +51,21 @@ pub struct Permissions {
 struct PolicyVersion {
     model: PolicyModel,
     /// Position in `requested_changes` of the first change that may still take effect after this version.
-    first_open_change: usize,
+    first_undecided_change: usize,
 }
 
 #[derive(Default)]
-struct Process {
+struct ProcessState {
     /// The sender that the driver has announced for the next requests.
     announced_sender: Option<Sender>,
     /// Commit index at the end of its last step.
-    commit: LogIndex,
+    commit_index: LogIndex,
     /// Applied index at the end of its last step.
     applied: LogIndex,
     /// The nodes whose removal this node has applied.
-    removed: BTreeSet<NodeId>,
+    removed_nodes: BTreeSet<NodeId>,
     /// Unanswered requests of named clients and of removed nodes.
-    pending: SortedMap<RequestId, PendingRequest>,
+    pending_requests: SortedMap<RequestId, PendingRequest>,
     /// Why the node had to refuse each open request of an exchange. A later exchange may bring its response.
     exchange_denials: SortedMap<ExchangeRequestId, String>,
 }
@@ -82,7 +82,7 @@ struct ExchangeRequestId {
 struct PendingRequest {
     sender: Sender,
     /// The permissions that it needs. An exchange needs one for each of its partition requests, in their order.
-    needs: Vec<RequiredPermission>,
+    permissions: Vec<Permission>,
     /// The session in which it is proposed, if any.
     session: Option<LogIndex>,
     /// Whether it ends that session. A restricted client cannot end one without an owner.
@@ -98,14 +98,14 @@ struct PendingRequest {
     applied: LogIndex,
 }
 
-impl Permissions {
+impl AccessControl {
     pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
-    pub fn on_drained(&mut self, node: u64, commit: LogIndex, applied: LogIndex) {
+    pub fn on_drained(&mut self, node: u64, commit_index: LogIndex, applied: LogIndex) {
         let process = self.nodes.entry(node).or_default();
-        process.commit = commit;
+        process.commit_index = commit_index;
         process.applied = applied;
     }
 
@@ -117,10 +117,10 @@ impl Permissions {
             model.apply(&change);
         }
         // A backup may be from before an earlier recovery, so the history stays.
-        self.committed_index = self.committed_index.next();
+        self.cluster_commit_index = self.cluster_commit_index.next();
         self.policy_history.insert(
-            self.committed_index,
-            PolicyVersion { model, first_open_change: self.requested_changes.len() },
+            self.cluster_commit_index,
+            PolicyVersion { model, first_undecided_change: self.requested_changes.len() },
         );
         self.session_owners = Default::default();
         self.unconfirmed_successes = Default::default();
@@ -138,26 +138,27 @@ impl Permissions {
     /// count in favor of the sender.
     fn denial_reason(
         &self,
-        commit: LogIndex,
+        commit_index: LogIndex,
         sender: &Sender,
-        needs: &[RequiredPermission],
+        permissions: &[Permission],
     ) -> Option<String> {
-        let PolicyVersion { mut model, first_open_change } = self.policy_at(commit.min(self.committed_index));
-        for change in self.requested_changes[first_open_change..].iter() {
+        let PolicyVersion { mut model, first_undecided_change } =
+            self.policy_at(commit_index.min(self.cluster_commit_index));
+        for change in self.requested_changes[first_undecided_change..].iter() {
             model.apply_permissively(change);
         }
-        model.denial_reason(sender, needs)
+        model.denial_reason(sender, permissions)
     }
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
     fn may_be_suspended(&self, applied: LogIndex, programs_client: &Principal) -> bool {
-        let PolicyVersion { mut model, first_open_change } =
-            self.policy_at(applied.min(self.committed_index));
+        let PolicyVersion { mut model, first_undecided_change } =
+            self.policy_at(applied.min(self.cluster_commit_index));
         let required_grants = grants_of_programs();
         if model.denies_any_of(programs_client, &required_grants) {
             return true;
         }
-        for change in &self.requested_changes[first_open_change..] {
+        for change in &self.requested_changes[first_undecided_change..] {
             model.apply(change);
             if model.denies_any_of(programs_client, &required_grants) {
                 return true;
@@ -171,7 +172,7 @@ impl Permissions {
     /// Call it before [`Self::on_output`], which forgets the request.
     pub(super) fn denies_records_by_suspension(&self, node: u64, output: &Output) -> bool {
         let Output::Reply { id, reply } = output else { return false };
-        let Some(pending) = self.nodes.get(&node).and_then(|process| process.pending.get(id)) else {
+        let Some(pending) = self.nodes.get(&node).and_then(|process| process.pending_requests.get(id)) else {
             return false;
         };
         pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME)
@@ -180,8 +181,13 @@ impl Permissions {
     }
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
-    pub(super) fn refuses_old_session(&self, index: LogIndex, content: Option<&Content>, level: u16) -> bool {
-        if level >= ACCESS_CHANGES {
+    pub(super) fn refuses_ownerless_session(
+        &self,
+        index: LogIndex,
+        content: Option<&Content>,
+        feature_level: u16,
+    ) -> bool {
+        if feature_level >= ACCESS_CHANGES {
             return false;
         }
         let Some(Content::Command(entry)) = content else { return false };
@@ -204,29 +210,29 @@ impl Permissions {
             Some(announced) if announced.principal.role() == *from => announced,
             Some(_) | None => Sender::from(*from),
         };
-        let commit = process.commit;
-        let is_repeated = process.pending.contains_key(id);
-        let is_removed =
-            matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
+        let commit_index = process.commit_index;
+        let is_repeated = process.pending_requests.contains_key(id);
+        let is_sender_removed = matches!(from, Caller::Node(other) if other.value() != node && process.removed_nodes.contains(other));
         self.requested_changes.extend(Change::in_request(request));
-        let is_checked = sender.principal.name().is_some() || is_removed;
+        let is_checked = sender.principal.name().is_some() || is_sender_removed;
         if is_repeated || !is_checked {
             return;
         }
         let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
         // The needs of a request with a log index are checked at that index, and those of an exchange one by one below.
         let are_needs_checked_later = pending.is_checked_at_index || pending.exchange_session.is_some();
-        let needs: &[RequiredPermission] = if are_needs_checked_later { &[] } else { &pending.needs };
-        pending.denial_reason = if !is_removed {
-            self.denial_reason(commit, &sender, needs)
+        let permissions: &[Permission] = if are_needs_checked_later { &[] } else { &pending.permissions };
+        pending.denial_reason = if !is_sender_removed {
+            self.denial_reason(commit_index, &sender, permissions)
         } else if is_open_to_removed_nodes(request) {
             None
         } else {
             Some(format!("{} is removed", sender.principal))
         };
         if let Some(exchange_session) = pending.exchange_session {
-            for ((tag, ..), need) in questions(request).into_iter().zip(&pending.needs) {
-                let denial_reason = self.denial_reason(commit, &sender, core::slice::from_ref(need));
+            for ((tag, ..), permission) in questions(request).into_iter().zip(&pending.permissions) {
+                let denial_reason =
+                    self.denial_reason(commit_index, &sender, core::slice::from_ref(permission));
                 let exchange_denials = &mut self.nodes.entry(node).or_default().exchange_denials;
                 let key = ExchangeRequestId { caller: sender.principal, exchange_session, tag };
                 match denial_reason {
@@ -235,19 +241,19 @@ impl Permissions {
                 };
             }
         }
-        self.nodes.entry(node).or_default().pending.insert(*id, pending);
+        self.nodes.entry(node).or_default().pending_requests.insert(*id, pending);
     }
 
     /// Checks a reply against the permissions of its request.
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
         let process = self.nodes.entry(node).or_default();
         if let Output::Event(Event::Membership(members)) = output {
-            process.removed =
+            process.removed_nodes =
                 members.removed().iter().copied().filter(|member| !members.contains(*member)).collect();
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
-        let commit = process.commit;
-        let Some(pending) = process.pending.remove(id) else { return Ok(()) };
+        let commit_index = process.commit_index;
+        let Some(pending) = process.pending_requests.remove(id) else { return Ok(()) };
         // Why the node had to refuse the first partition request of the exchange that it has wrongly served.
         let mut exchange_denial = None;
         if let Some(exchange_session) = pending.exchange_session
@@ -267,10 +273,10 @@ impl Permissions {
         // The programs also send what is malformed, and what only a later release understands.
         let is_denied =
             matches!(reply, Reply::Rejected(Rejection::Denied(reason)) if !reason.contains("cannot decode"));
-        let is_workload_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME);
+        let are_programs_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME);
         let ends_ownerless_session =
             pending.ends_session && pending.session.is_some_and(|id| !self.session_owners.contains_key(&id));
-        if is_workload_denied
+        if are_programs_denied
             && !ends_ownerless_session
             && !self.may_be_suspended(pending.applied, &pending.sender.principal)
         {
@@ -280,7 +286,7 @@ impl Permissions {
             return Ok(());
         }
         if has_records(reply)
-            && let Some(reason) = self.denial_reason(commit, &pending.sender, &[READ_TOPIC])
+            && let Some(reason) = self.denial_reason(commit_index, &pending.sender, &[READ_TOPIC])
         {
             return violation(reason);
         }
@@ -302,7 +308,7 @@ impl Permissions {
 
     /// Checks the next committed entry.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
-        self.committed_index = self.committed_index.max(index);
+        self.cluster_commit_index = self.cluster_commit_index.max(index);
         if content.is_none() && index > BIRTH.index {
             self.has_missed_entry = true;
         }
@@ -311,14 +317,18 @@ impl Permissions {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
-            let PolicyVersion { mut model, first_open_change } = self.policy_at(index);
-            let position =
-                self.requested_changes[first_open_change..].iter().position(|requested| *requested == change);
+            let PolicyVersion { mut model, first_undecided_change } = self.policy_at(index);
+            let position = self.requested_changes[first_undecided_change..]
+                .iter()
+                .position(|requested| *requested == change);
             model.apply(&change);
             // The change itself stays open, because a later copy of the same request may still be committed.
             self.policy_history.insert(
                 index,
-                PolicyVersion { model, first_open_change: first_open_change + position.unwrap_or_default() },
+                PolicyVersion {
+                    model,
+                    first_undecided_change: first_undecided_change + position.unwrap_or_default(),
+                },
             );
         }
         match (caller_in(entry), command_in(entry)) {
@@ -331,7 +341,7 @@ impl Permissions {
                 if let Some(reason) = self
                     .policy_at(index)
                     .model
-                    .denial_reason(&Sender::new(caller, None), &needs_of_command(command))
+                    .denial_reason(&Sender::new(caller, None), &permissions_for_command(command))
                 {
                     return broken(
                         Rule::Access,
@@ -347,10 +357,10 @@ impl Permissions {
     /// Checks the successful requests whose indexes are now known to be committed.
     fn check_committed_successes(&mut self) -> Verdict {
         while let Some((index, requests)) =
-            self.unconfirmed_successes.pop_first_if(|index, _| *index <= self.committed_index)
+            self.unconfirmed_successes.pop_first_if(|index, _| *index <= self.cluster_commit_index)
         {
             let model = self.policy_at(index).model;
-            for PendingRequest { sender, needs, session, is_proposal, .. } in requests {
+            for PendingRequest { sender, permissions, session, is_proposal, .. } in requests {
                 let owner = session.and_then(|session| self.session_owners.get(&session));
                 let caller = if is_proposal { self.tenant_callers.get(&index) } else { None };
                 let ownership_error = match owner.or(caller) {
@@ -359,7 +369,7 @@ impl Permissions {
                     }
                     Some(_) | None => None,
                 };
-                if let Some(reason) = model.denial_reason(&sender, &needs).or(ownership_error) {
+                if let Some(reason) = model.denial_reason(&sender, &permissions).or(ownership_error) {
                     let description = format!(
                         "a request of {} succeeds at index {index}, although {reason}",
                         sender.principal
@@ -372,10 +382,10 @@ impl Permissions {
     }
 }
 
-// Tenants have their grants for all topics or for none, so `TOPIC` stands for every topic.
-const READ_TOPIC: RequiredPermission = (Access::Read, Resource::Topic, TOPIC);
-const WRITE_TOPIC: RequiredPermission = (Access::Write, Resource::Topic, TOPIC);
-const PRODUCE_TO_TOPIC: RequiredPermission = (Access::Write, Resource::Produce, TOPIC);
+// Tenants have their grants for all topics or for none, so `ANY_TOPIC` stands for every topic.
+const READ_TOPIC: Permission = (Access::Read, Resource::Topic, ANY_TOPIC);
+const WRITE_TOPIC: Permission = (Access::Write, Resource::Topic, ANY_TOPIC);
+const PRODUCE_TO_TOPIC: Permission = (Access::Write, Resource::Produce, ANY_TOPIC);
 
 impl PendingRequest {
     fn of(sender: Sender, request: &Request) -> PendingRequest {
@@ -392,29 +402,29 @@ impl PendingRequest {
         };
         let mut session = None;
         let is_proposal = matches!(request, Request::Propose(_));
-        let (needs, is_checked_at_index) = if let Request::Propose(proposal) = request {
+        let (permissions, is_checked_at_index) = if let Request::Propose(proposal) = request {
             if let Proposal::Once { ticket, .. } = proposal {
                 session = Some(ticket.session);
             }
             let configures_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
-            let needs = match proposal.command() {
-                Some(command) => needs_of_command(command),
+            let permissions = match proposal.command() {
+                Some(command) => permissions_for_command(command),
                 None if configures_topic => vec![WRITE_TOPIC],
                 None => Vec::new(),
             };
-            (needs, true)
+            (permissions, true)
         } else if request.is_of_records() {
             (questions(request).iter().map(|(.., question)| permission_for(question)).collect(), false)
         } else if let Request::Query { query } | Request::QueryStale { query } = request {
-            let needs = needs_of_query(query);
-            let reads_state = !needs.is_empty();
-            (needs, reads_state)
+            let permissions = permissions_for_query(query);
+            let reads_state = !permissions.is_empty();
+            (permissions, reads_state)
         } else {
             (Vec::new(), false)
         };
         PendingRequest {
             sender,
-            needs,
+            permissions,
             session,
             ends_session: matches!(request, Request::Propose(Proposal::Once { ticket, .. }) if ticket.number == Ticket::END),
             exchange_session: request.exchange().map(|exchange| exchange.session),

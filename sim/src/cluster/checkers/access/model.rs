@@ -12,7 +12,7 @@ use rivven_cluster::wire::codec;
 use crate::cluster::app::names::TENANT_KEYS;
 
 /// A permission that a request needs: the kind of access, and the kind and the name of the resource.
-pub(super) type RequiredPermission = (Access, Resource, &'static str);
+pub(super) type Permission = (Access, Resource, &'static str);
 
 /// The restrictions and revocations at one position of the log.
 #[derive(Clone, Debug, Default)]
@@ -64,7 +64,7 @@ impl PolicyModel {
     }
 
     /// Returns why a sender may not make a request with these needs.
-    pub(super) fn denial_reason(&self, sender: &Sender, needs: &[RequiredPermission]) -> Option<String> {
+    pub(super) fn denial_reason(&self, sender: &Sender, permissions: &[Permission]) -> Option<String> {
         let revocations =
             [Some(Revocation::Name(sender.principal)), sender.certificate.map(Revocation::Certificate)];
         if let Some(revocation) =
@@ -73,15 +73,14 @@ impl PolicyModel {
             return Some(format!("{revocation} is revoked"));
         }
         let grants = self.grants.get(&sender.principal)?;
-        let is_granted =
-            |permission: &RequiredPermission| grants.iter().any(|grant| allows(grant, permission));
-        let missing = needs.iter().find(|need| !is_granted(need))?;
+        let is_granted = |permission: &Permission| grants.iter().any(|grant| allows(grant, permission));
+        let missing = permissions.iter().find(|permission| !is_granted(permission))?;
         Some(format!("{} lacks {missing:?}", sender.principal))
     }
 }
 
 /// Checks whether a grant includes a permission.
-fn allows(grant: &Grant, permission: &RequiredPermission) -> bool {
+fn allows(grant: &Grant, permission: &Permission) -> bool {
     let (access, resource, name) = *permission;
     let covers_access = grant.access == Access::Write || access == Access::Read;
     let covers_resource =
@@ -96,18 +95,18 @@ fn allows(grant: &Grant, permission: &RequiredPermission) -> bool {
 }
 
 /// Returns a permission for each known key in a range.
-fn required_permissions(access: Access, range: &Range) -> impl Iterator<Item = RequiredPermission> {
+fn permissions_for_range(access: Access, range: &Range) -> impl Iterator<Item = Permission> {
     // Only a range that begins among the system keys includes them. The empty key and `r` sort before their prefix.
     let includes_system_keys = !range.contains(b"") && !range.contains(b"r");
-    let keys = TENANT_KEYS.iter().filter(move |known_key| {
-        range.contains(known_key.key.as_bytes())
-            && (includes_system_keys || known_key.resource == Resource::Key)
+    let keys = TENANT_KEYS.iter().filter(move |tenant_key| {
+        range.contains(tenant_key.key.as_bytes())
+            && (includes_system_keys || tenant_key.resource == Resource::Key)
     });
-    keys.map(move |known_key| (access, known_key.resource, known_key.name))
+    keys.map(move |tenant_key| (access, tenant_key.resource, tenant_key.resource_name))
 }
 
 /// Returns the permissions that a command of the key-value store needs.
-pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
+pub(super) fn permissions_for_command(command: &[u8]) -> Vec<Permission> {
     let mut ranges = Vec::new();
     match codec::decode(command) {
         Ok(Command::Get { key }) => ranges.push((Access::Read, Range::key(key))),
@@ -127,11 +126,11 @@ pub(super) fn needs_of_command(command: &[u8]) -> Vec<RequiredPermission> {
             }));
         }
     }
-    ranges.iter().flat_map(|(access, range)| required_permissions(*access, range)).collect()
+    ranges.iter().flat_map(|(access, range)| permissions_for_range(*access, range)).collect()
 }
 
 /// Returns the permissions that a query of the key-value store needs.
-pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
+pub(super) fn permissions_for_query(query: &[u8]) -> Vec<Permission> {
     /// Length of the prefix that distinguishes a structured query from a plain key.
     const QUERY_PREFIX_BYTES: usize = 16;
     let range = match query.get(QUERY_PREFIX_BYTES..) {
@@ -144,5 +143,5 @@ pub(super) fn needs_of_query(query: &[u8]) -> Vec<RequiredPermission> {
         // Any other query is a plain key.
         Some(_) | None => Range::key(query.to_vec()),
     };
-    required_permissions(Access::Read, &range).collect()
+    permissions_for_range(Access::Read, &range).collect()
 }

@@ -58,7 +58,7 @@ pub(super) struct Replayed<'a> {
     /// `None` while an earlier entry is missing.
     pub(super) cluster: Option<&'a ClusterState>,
     /// The entry's command and result, if it is about the metadata.
-    pub(super) ordered: Option<&'a Ordered>,
+    pub(super) metadata_command: Option<&'a Ordered>,
     pub(super) members: &'a Membership,
     pub(super) coordination: Option<&'a Coordination>,
 }
@@ -104,9 +104,9 @@ impl Model {
         let Some(cluster) = replayed.cluster else { return Ok(()) };
         let (mut state, verdict) = match self.states.last_key_value() {
             Some((previous_index, previous)) if previous_index.next() == index => {
-                previous.successor(entry, cluster, replayed.ordered)
+                previous.successor(entry, cluster, replayed.metadata_command)
             }
-            Some(_) | None => (State::first(entry, cluster, replayed.ordered), Ok(())),
+            Some(_) | None => (State::first(entry, cluster, replayed.metadata_command), Ok(())),
         };
         state.tokens.clone_from(&self.tokens);
         state.copy_derived_parts(replayed.members, replayed.coordination);
@@ -115,7 +115,7 @@ impl Model {
     }
 
     /// Records a claim whose call returned when the longest log ended at `last_index`.
-    pub(super) fn claim(&mut self, claim: Claim, last_index: LogIndex) {
+    pub(super) fn record_claim(&mut self, claim: Claim, last_index: LogIndex) {
         self.claims.push((claim, last_index));
     }
 
@@ -215,12 +215,12 @@ mod tests {
         let mut model = Model::new(Program::Map, base);
         let cluster = Some(&ClusterState::default());
         let replayed =
-            Replayed { cluster, ordered: None, members: &Membership::default(), coordination: None };
+            Replayed { cluster, metadata_command: None, members: &Membership::default(), coordination: None };
         for index in [2, 3, 4, 5, 7] {
             model.on_commit(entry(index, 2, ""), &replayed).unwrap();
         }
         let holds = Arc::new(|state: &State| Some(state.entry.at.index == LogIndex::new(3)));
-        model.claim(Claim { when, description: String::new(), holds }, LogIndex::new(last));
+        model.record_claim(Claim { when, description: String::new(), holds }, LogIndex::new(last));
         model.check(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
     }
 

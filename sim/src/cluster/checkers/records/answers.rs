@@ -9,7 +9,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::partition::replicas::Replicas;
 
 use super::{ClientResponse, Records, Verdict, committing_leader, violation};
-use crate::cluster::app::formats::records_in;
+use crate::cluster::app::formats::decode_records;
 
 /// Stands for the node in a violation, if it is not known which one has answered.
 const UNKNOWN_NODE: u64 = 0;
@@ -171,7 +171,7 @@ impl Records {
                 let Some(position) = offset.value().checked_sub(first.value()) else { return false };
                 // Decodes the batch up to the record at `offset`.
                 let Ok(record_count) = u32::try_from(position + 1) else { return false };
-                let Some(records) = records_in(bytes, record_count) else { return false };
+                let Some(records) = decode_records(bytes, record_count) else { return false };
                 records.last().is_some_and(|record| record.value == value)
             };
             earlier_batches.any(contains_record).then(|| offset.next())
@@ -278,7 +278,7 @@ impl Records {
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
         let (first, (meta, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
         let bytes = self.written_records.get(&(id, *first, meta.epoch))?;
-        let records = records_in(bytes, meta.count)?;
+        let records = decode_records(bytes, meta.count)?;
         let position = usize::try_from(offset.value() - first.value()).ok()?;
         records.get(position).map(|record| record.value.clone())
     }

@@ -29,7 +29,7 @@ use rivven_cluster::time::WallSeconds;
 pub use self::restored::Restored;
 use super::retained::RetentionHistory;
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::formats::{origin_of, records_in};
+use crate::cluster::app::formats::{decode_records, origin_of};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
 use crate::kit::quic::clock::WALL_START_SECONDS;
@@ -823,7 +823,7 @@ impl Records {
         let mut values = Vec::new();
         for batch in log.batches().filter(|batch| start <= batch.first) {
             let Some(bytes) = self.written_records.get(&(id, batch.first, batch.epoch)) else { continue };
-            let Some(records) = records_in(bytes, batch.count) else { continue };
+            let Some(records) = decode_records(bytes, batch.count) else { continue };
             let offsets = (batch.first.value()..).map(Offset::new);
             values.extend(offsets.zip(records.into_iter().map(|record| record.value)));
         }
@@ -872,7 +872,7 @@ impl Committed {
         bytes: Option<&Bytes>,
         is_from_fencing_producer: bool,
     ) -> Verdict {
-        let records = bytes.and_then(|bytes| records_in(bytes, count)).unwrap_or_default();
+        let records = bytes.and_then(|bytes| decode_records(bytes, count)).unwrap_or_default();
         for (record, position_in_batch) in records.into_iter().zip(0..) {
             let value = record.value;
             let offset = first.plus(position_in_batch);

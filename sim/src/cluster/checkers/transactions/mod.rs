@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 pub use self::model::Applied;
 pub(crate) use self::model::{Keys, Model};
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::formats::is_account;
+use crate::cluster::app::formats::is_account_key;
 
 /// The results that follow from the log, and those that state machines and clients have seen.
 #[derive(Default)]
@@ -73,7 +73,7 @@ impl Transactions {
         // A transaction on accounts must be executed only once. A refused one does not count, since its client may repeat it.
         if answer.is_ok()
             && let Some(Operation::Put { key, value, .. }) = first_operation
-            && is_account(&key)
+            && is_account_key(&key)
         {
             self.account_transaction_indexes.entry(value).or_default().push(applied.at);
         }

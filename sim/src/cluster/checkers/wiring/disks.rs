@@ -116,7 +116,7 @@ impl Checkers {
             return;
         }
         if self.latest_leader.node == node {
-            self.cluster_time.forget_after(durable.hard_state.term);
+            self.cluster_time.forget_terms_after(durable.hard_state.term);
         }
         self.conservation.on_start(node);
         self.access.on_start(node);

@@ -67,7 +67,9 @@ impl Checkers {
             return;
         }
         let Ok((cluster_state, machine_state)) = ClusterState::restore(&snapshot.state) else { return };
-        if self.features.is_current(node) && cluster_state.snapshot(machine_state) != snapshot.state {
+        if self.features.supports_latest_level(node)
+            && cluster_state.snapshot(machine_state) != snapshot.state
+        {
             self.record_violation(
                 Rule::Stored,
                 format!("node {node} saves a snapshot of which a restore loses a part"),

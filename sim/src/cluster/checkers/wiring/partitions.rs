@@ -38,7 +38,9 @@ impl Checkers {
     /// outputs.
     pub fn on_node_response(&mut self, node: u64, response: ClientResponse) {
         match response {
-            ClientResponse::End { partition, end, request_epoch } if self.features.is_current(node) => {
+            ClientResponse::End { partition, end, request_epoch }
+                if self.features.supports_latest_level(node) =>
+            {
                 self.record_verdict(self.records.check_end(node, partition, end, request_epoch));
             }
             // Earlier releases report an end before they know it.

@@ -55,7 +55,7 @@ impl Checkers {
         self.record_check(Rule::Monotone, verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
         let durable_commit = indexes.commit.min(indexes.persisted);
-        let verdict = self.committed.advance(
+        let verdict = self.committed.check_commits(
             node,
             durable_commit,
             soft_state.term,
@@ -72,42 +72,49 @@ impl Checkers {
     /// Passes an entry to the checkers when the first node has committed it.
     fn on_commit(&mut self, at: Position) {
         self.count_check(Rule::Committed);
-        if matches!(self.replayed_log.content(at), Some(Content::Change(_))) {
+        if matches!(self.replayed_log.unapplied_content(at), Some(Content::Change(_))) {
             self.health.members_changed_at = self.now;
         }
-        if self.access.refuses_old_session(at.index, self.replayed_log.content(at), self.feature_level()) {
-            self.service.old_session_refused_at = Some(self.now);
+        if self.access.refuses_ownerless_session(
+            at.index,
+            self.replayed_log.unapplied_content(at),
+            self.feature_level(),
+        ) {
+            self.service.ownerless_session_refused_at = Some(self.now);
         }
-        let verdict = self.access.on_commit(at.index, self.replayed_log.content(at));
+        let verdict = self.access.on_commit(at.index, self.replayed_log.unapplied_content(at));
         self.record_verdict(verdict);
         if let Some(coordination) = &mut self.coordination {
-            let content = self.replayed_log.content(at);
+            let content = self.replayed_log.unapplied_content(at);
             let level = self.replayed_log.feature_level();
             coordination.on_commit(at.index, content, level);
         }
-        let verdict =
-            self.cluster_time.on_commit(at, self.replayed_log.content(at), self.replayed_log.feature_level());
+        let verdict = self.cluster_time.on_commit(
+            at,
+            self.replayed_log.unapplied_content(at),
+            self.replayed_log.feature_level(),
+        );
         let measured_duration = self.now - self.cluster_time.measured_since;
         let is_distorted = self.uneven_clocks.may_distort(measured_duration, self.now);
         self.record_unless_excused(is_distorted, Exemption::UnevenClocks, verdict);
         self.record_verdict(self.features.on_commit(
-            self.replayed_log.content(at),
+            self.replayed_log.unapplied_content(at),
             self.replayed_log.feature_level(),
-            self.replayed_log.version(),
+            self.replayed_log.state_machine_version(),
             self.now,
         ));
-        self.compaction.on_commit(at.index, self.replayed_log.content(at));
-        let content = self.replayed_log.content(at).cloned();
+        self.compaction.on_commit(at.index, self.replayed_log.unapplied_content(at));
+        let content = self.replayed_log.unapplied_content(at).cloned();
         let verdict = self.replayed_log.on_commit(at);
         self.record_verdict(verdict);
         if let Some(content) = content {
-            self.advance_model(Entry { at, content });
+            self.advance_model(Entry { at, unapplied_content: content });
         }
         if let Some((ordered, state)) = self.replayed_log.take_metadata_command() {
             self.records.record_losses(&ordered.deltas);
             let members = self.committed.members();
             self.controller.unsuitable_nodes.extend(members.removed().iter().map(|node| node.value()));
-            self.controller.suspended = members.suspended().keys().copied().collect();
+            self.controller.suspended_nodes = members.suspended().keys().copied().collect();
             let verdict = self.controller.on_command(&ordered, state);
             self.record_check(Rule::Efficiency, verdict);
             self.on_metadata_change(&ordered.deltas);

@@ -64,7 +64,7 @@ impl Checkers {
         self.steps.on_input(node, input);
         self.compaction.on_input(node, input, self.now);
         self.records.on_input(input);
-        if self.features.is_current(node) {
+        if self.features.supports_latest_level(node) {
             let verdict = self.links.on_input(node, input, || self.durable_promises.is_member(node));
             self.record_verdict(verdict);
         }
@@ -139,7 +139,7 @@ impl Checkers {
         }
         let verdict = self.read_indexes.on_output(node, output, self.commit_index);
         self.record_verdict(verdict);
-        self.check_conduct(node, output);
+        self.check_output_conduct(node, output);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
                 let verdict = self.session_ids.on_open(node, *session);

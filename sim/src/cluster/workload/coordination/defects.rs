@@ -6,7 +6,7 @@ use rivven_cluster::node::Caller;
 use tokio::time::sleep;
 
 use crate::cluster::app::ledger::{Command, Encoding, Ledger};
-use crate::cluster::app::recorded::{divergence_probe, poison};
+use crate::cluster::app::recorded::{divergence_probe, poison_command};
 use crate::cluster::workload::actor::Actor;
 use crate::kit::faults::Window;
 
@@ -52,5 +52,5 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, window: Wi
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, window: Window) {
     let client = actor.open_client(Caller::Client);
     actor.wait_until(window.begins).await;
-    actor.call_ignoring_result(client.propose(poison())).await;
+    actor.call_ignoring_result(client.propose(poison_command())).await;
 }

@@ -23,7 +23,9 @@ pub(super) use self::defects::{garble_state, probe_results, send_poison};
 use self::recipes::Recipe;
 use super::actor::Actor;
 use super::generator::{self, Role};
-pub use crate::cluster::app::formats::{SESSION_LIFETIME_SECONDS_MAX, is_transaction, transaction_in};
+pub use crate::cluster::app::formats::{
+    SESSION_LIFETIME_SECONDS_MAX, decode_transaction, is_modelled_transaction,
+};
 use crate::cluster::scenario::conditions::{Program, Traffic};
 
 /// A row of the table above.

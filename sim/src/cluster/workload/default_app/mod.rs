@@ -131,7 +131,7 @@ impl Application for DefaultApp {
         self.on_disk.is_some_and(|settings| settings.fills)
     }
 
-    fn burst_at(&self) -> Option<u64> {
+    fn burst_at_ms(&self) -> Option<u64> {
         let burst_at = self.on_disk?.burst_at;
         let has_burst = burst_at > 0;
         has_burst.then_some(burst_at)
