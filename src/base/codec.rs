@@ -196,11 +196,11 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, decoded_bytes) = decode_borrowed_prefix(bytes)?;
-    if decoded_bytes == bytes.len() {
+    let (value, value_length) = decode_borrowed_prefix(bytes)?;
+    if value_length == bytes.len() {
         Ok(value)
     } else {
-        Err(CodecError::Trailing(bytes.len() - decoded_bytes))
+        Err(CodecError::Trailing(bytes.len() - value_length))
     }
 }
 
@@ -221,7 +221,7 @@ fn decode_within<'a, T: Deserialize<'a>>(
 ) -> Result<(T, usize), CodecError> {
     let format = FORMAT.with_limit::<STATE_BYTES_MAX>();
     let decoded = bincode::borrow_decode_from_slice_with_context(bytes, format, bytes_max);
-    decoded.map(|(SizeLimited(value), decoded_bytes)| (value, decoded_bytes)).map_err(malformed)
+    decoded.map(|(SizeLimited(value), value_length)| (value, value_length)).map_err(malformed)
 }
 
 /// Decodes a value within the size limit that is passed as the decoder's context.
@@ -229,8 +229,8 @@ struct SizeLimited<T>(T);
 
 impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for SizeLimited<T> {
     fn borrow_decode<D: BorrowDecoder<'a, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let excess_allowance = STATE_BYTES_MAX - *decoder.context();
-        decoder.claim_bytes_read(excess_allowance)?;
+        let unavailable_bytes = STATE_BYTES_MAX - *decoder.context();
+        decoder.claim_bytes_read(unavailable_bytes)?;
         BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| SizeLimited(value))
     }
 }
@@ -241,11 +241,11 @@ impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for SizeLimited<T> {
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, decoded_bytes) = decode_within(bytes, VALUE_BYTES_MAX)?;
-    if decoded_bytes == bytes.len() {
+    let (value, value_length) = decode_within(bytes, VALUE_BYTES_MAX)?;
+    if value_length == bytes.len() {
         Ok(value)
     } else {
-        Err(CodecError::Trailing(bytes.len() - decoded_bytes))
+        Err(CodecError::Trailing(bytes.len() - value_length))
     }
 }
 

@@ -25,7 +25,7 @@ const QUIET_DELAY_DIVISOR: u64 = 1024;
 
 /// The position of an item in its queue.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub(crate) struct Turn {
+pub(crate) struct QueueKey {
     /// Virtual time at which the item leaves.
     virtual_time: u64,
     /// Sequence number of the item, which breaks ties.
@@ -43,7 +43,7 @@ struct Queued<F, T> {
 /// Items of type `T` that wait, each of a flow of type `F`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
-    items: SortedMap<Turn, Queued<F, T>>,
+    items: SortedMap<QueueKey, Queued<F, T>>,
     /// Virtual start time and sequence number of each item.
     item_starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
@@ -78,14 +78,14 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     /// Queues an item of this many bytes.
-    pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> Turn {
+    pub(crate) fn push(&mut self, flow: F, bytes: usize, item: T) -> QueueKey {
         let may_be_quiet = true;
         self.push_as(flow, bytes, item, may_be_quiet)
     }
 
     /// Like [`FairQueue::push`]. Pass `false` for `may_be_quiet` if the flow is known to have a backlog outside this queue,
     /// because it can look quiet on a long link.
-    pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> Turn {
+    pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> QueueKey {
         self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
@@ -93,11 +93,11 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
             may_be_quiet && start <= self.virtual_time + QUIET_BYTES && !self.item_counts.contains_key(&flow);
         let departure_time =
             if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR) } else { end };
-        let turn = Turn { virtual_time: departure_time, sequence: self.sequence };
+        let key = QueueKey { virtual_time: departure_time, sequence: self.sequence };
         *self.item_counts.entry(flow).or_default() += 1;
         self.item_starts.insert((start, self.sequence));
-        self.items.insert(turn, Queued { flow, span: start..end, item });
-        turn
+        self.items.insert(key, Queued { flow, span: start..end, item });
+        key
     }
 
     /// Takes the next item.
@@ -107,12 +107,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes the next item, if it satisfies a condition.
     pub(crate) fn pop_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        let (&turn, next_item) = self.items.first_key_value()?;
-        if !is_wanted(&next_item.item) {
+        let (&key, queued) = self.items.first_key_value()?;
+        if !is_wanted(&queued.item) {
             return None;
         }
-        let item_end = next_item.span.end;
-        let (_, item) = self.remove_item(turn)?;
+        let item_end = queued.span.end;
+        let (_, item) = self.remove_item(key)?;
         // The virtual time never passes the start of an item that still waits.
         let earliest_start = self.item_starts.first().map_or(item_end, |(start, _)| *start);
         self.virtual_time = self.virtual_time.max(item_end.min(earliest_start));
@@ -130,8 +130,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Takes an item before its turn. If its flow has no other item, the bytes that the flow has used are forgotten.
     #[cfg(any(test, feature = "quic-base"))]
-    pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
-        let (flow, item) = self.remove_item(turn)?;
+    pub(crate) fn remove(&mut self, key: QueueKey) -> Option<T> {
+        let (flow, item) = self.remove_item(key)?;
         if !self.item_counts.contains_key(&flow)
             && let Some(end) = self.flow_ends.remove(&flow)
         {
@@ -141,16 +141,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     #[cfg(feature = "quic-base")]
-    pub(crate) fn get_mut(&mut self, turn: Turn) -> Option<&mut T> {
-        self.items.get_mut(&turn).map(|queued| &mut queued.item)
+    pub(crate) fn get_mut(&mut self, key: QueueKey) -> Option<&mut T> {
+        self.items.get_mut(&key).map(|queued| &mut queued.item)
     }
 
-    fn remove_item(&mut self, turn: Turn) -> Option<(F, T)> {
-        let Queued { flow, span, item } = self.items.remove(&turn)?;
-        self.item_starts.remove(&(span.start, turn.sequence));
-        let count = self.item_counts.remove(&flow).unwrap_or_default();
-        if count > 1 {
-            self.item_counts.insert(flow, count - 1);
+    fn remove_item(&mut self, key: QueueKey) -> Option<(F, T)> {
+        let Queued { flow, span, item } = self.items.remove(&key)?;
+        self.item_starts.remove(&(span.start, key.sequence));
+        let item_count = self.item_counts.remove(&flow).unwrap_or_default();
+        if item_count > 1 {
+            self.item_counts.insert(flow, item_count - 1);
         }
         Some((flow, item))
     }

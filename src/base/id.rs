@@ -46,7 +46,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-macro_rules! counter_type {
+macro_rules! u64_newtype {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -87,60 +87,60 @@ macro_rules! counter_type {
     };
 }
 
-counter_type! {
+u64_newtype! {
     /// A Raft term (Raft §5.1): a logical clock in which each value has at most one leader.
     Term
 }
-counter_type! {
+u64_newtype! {
     /// Index of an entry in the Raft log.
     ///
     /// Index 1 represents the bootstrap of the cluster, so the first entry that a leader appends has index 2.
     LogIndex
 }
-counter_type! {
+u64_newtype! {
     /// Sequence number of a write batch. Batches become durable in this order.
     WriteId
 }
-counter_type! {
+u64_newtype! {
     /// ID of a client request, unique until the node restarts.
     RequestId
 }
-counter_type! {
+u64_newtype! {
     /// Number of times that a node has started from its data directory. It is durable before the node sends anything.
     BootId
 }
 
-counter_type! {
+u64_newtype! {
     /// ID of an idempotent producer, chosen at random when it starts. A leader uses it to deduplicate retried batches.
     ProducerId
 }
-counter_type! {
+u64_newtype! {
     /// Random ID of a cluster. It gets one at feature level 6, or at level 5 with partitioning. Only an independent restore changes it.
     ClusterId
 }
-counter_type! {
+u64_newtype! {
     /// ID of a disk read, unique until the node restarts.
     ReadId
 }
-counter_type! {
+u64_newtype! {
     /// ID of a topic: the index of the entry that created it. A topic that is deleted and recreated gets a new ID.
     TopicId
 }
 
-counter_type! {
+u64_newtype! {
     /// Epoch of a node's registration: the index of the entry that registered it.
     NodeEpoch
 }
-counter_type! {
+u64_newtype! {
     /// Epoch of a partition's leader. It increases with each leader change.
     LeaderEpoch
 }
-counter_type! {
+u64_newtype! {
     /// Version of a partition's metadata. It increases with each change.
     PartitionEpoch
 }
 
-counter_type! {
+u64_newtype! {
     /// Zero-based offset of a record in a partition. The *end* of a log is the offset of the next record to be
     /// appended.
     Offset
@@ -154,7 +154,7 @@ impl Offset {
     }
 }
 
-counter_type! {
+u64_newtype! {
     /// Random ID of a node's disk, by which the cluster detects a member that has lost its data.
     ///
     /// A node generates and stores it before it joins. It is unrelated to join tokens and fencing tokens. Founding
@@ -268,15 +268,15 @@ impl FromStr for PeerName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<PeerName, NameError> {
-        let invalid = || NameError::Peer(redact(text));
-        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
-        let port: u16 = port.parse().map_err(|_| invalid())?;
+        let invalid_address = || NameError::Peer(redact(text));
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid_address)?;
+        let port: u16 = port.parse().map_err(|_| invalid_address())?;
         let is_bracketed = host.starts_with('[') && host.ends_with(']');
         let is_valid_host =
             host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
         let is_ipv6_without_brackets = host.contains(':') && !is_bracketed;
         if port == 0 || !is_valid_host || is_ipv6_without_brackets {
-            return Err(invalid());
+            return Err(invalid_address());
         }
         Ok(PeerName(text.into()))
     }

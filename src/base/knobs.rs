@@ -100,7 +100,7 @@ mod lowered {
     const KNOBS_MAX: usize = 32;
 
     thread_local! {
-        static CURRENT: RefCell<Knobs> = const { RefCell::new(Knobs([None; KNOBS_MAX])) };
+        static ACTIVE_KNOBS: RefCell<Knobs> = const { RefCell::new(Knobs([None; KNOBS_MAX])) };
     }
 
     /// The values of all knobs. The default lowers no limit.
@@ -117,7 +117,7 @@ mod lowered {
     );
 
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
-        let lowered_knob = CURRENT.with_borrow(|current| {
+        let lowered_knob = ACTIVE_KNOBS.with_borrow(|current| {
             current.0.iter().map_while(|slot| *slot).find(|(candidate, _)| *candidate == knob)
         });
         lowered_knob.map(|(_, value)| value.get().into())
@@ -126,7 +126,7 @@ mod lowered {
     impl Knobs {
         /// Puts these values into effect on this thread.
         pub fn enter(self) -> Scope {
-            Scope(CURRENT.replace(self), PhantomData)
+            Scope(ACTIVE_KNOBS.replace(self), PhantomData)
         }
     }
 
@@ -143,7 +143,7 @@ mod lowered {
     impl Drop for Scope {
         fn drop(&mut self) {
             let Scope(previous, _) = self;
-            CURRENT.set(*previous);
+            ACTIVE_KNOBS.set(*previous);
         }
     }
 

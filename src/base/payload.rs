@@ -63,17 +63,17 @@ thread_local! {
 
 /// Runs `work`, with `disguise` replacing every payload that it serializes on this thread.
 pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
-    struct ResetOnDrop(Option<Arc<dyn Disguise>>);
-    impl Drop for ResetOnDrop {
+    struct RestoreOnDrop(Option<Arc<dyn Disguise>>);
+    impl Drop for RestoreOnDrop {
         fn drop(&mut self) {
             ACTIVE_DISGUISE.set(self.0.take());
         }
     }
-    let _reset = ResetOnDrop(ACTIVE_DISGUISE.replace(Some(disguise)));
+    let _restore = RestoreOnDrop(ACTIVE_DISGUISE.replace(Some(disguise)));
     work()
 }
 
-fn write<S: Serializer>(
+fn serialize_redacted<S: Serializer>(
     bytes: &[u8],
     serializer: S,
     redact: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
@@ -86,27 +86,27 @@ fn write<S: Serializer>(
 
 /// Writes a command, a query, or the answer to one.
 pub(crate) fn plain<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.plain(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.plain(bytes))
 }
 
 /// Writes the content of a log entry.
 pub(crate) fn entry<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.entry(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.entry(bytes))
 }
 
 /// Writes packed records.
 pub(crate) fn records<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.records(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.records(bytes))
 }
 
 /// Writes a snapshot.
 pub(crate) fn snapshot<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.snapshot(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.snapshot(bytes))
 }
 
 /// Writes a part of a snapshot.
 pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.part(bytes))
+    serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.part(bytes))
 }
 
 /// Writes the checksum of a snapshot.

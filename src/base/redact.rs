@@ -19,7 +19,9 @@ pub(crate) const KEY_PLACEHOLDER: &str = "<key material>";
 #[must_use]
 pub fn redact(text: &str) -> String {
     match find_key(text) {
-        Some(key) => redact_tokens(&format!("{}{KEY_PLACEHOLDER}{}", &text[..key.start], &text[key.end..])),
+        Some(key_range) => {
+            redact_tokens(&format!("{}{KEY_PLACEHOLDER}{}", &text[..key_range.start], &text[key_range.end..]))
+        }
         None => redact_tokens(text),
     }
 }
@@ -34,28 +36,28 @@ pub(crate) fn redact_path(path: &Path) -> PathBuf {
 
 /// Returns the part of `text` that looks like a key in PEM, base64, hexadecimal or DER.
 pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
-    let mut key_ranges = Vec::new();
+    let mut suspicious_ranges = Vec::new();
     for marker in PEM_MARKERS {
-        key_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
+        suspicious_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
     }
     let mut key_line_end = None;
-    for word_range in words(text) {
+    for word_range in base64_words(text) {
         let word_text = &text[word_range.clone()];
         let follows_key_line = key_line_end.is_some_and(|end| is_line_break(&text[end..word_range.start]));
         if looks_like_key(word_text) {
             key_line_end = Some(word_range.end);
-            key_ranges.push(word_range);
+            suspicious_ranges.push(word_range);
         } else if follows_key_line && !word_text.bytes().all(|byte| byte.is_ascii_lowercase()) {
             // The last line of a key can be too short to be recognized by itself.
-            key_ranges.push(word_range);
+            suspicious_ranges.push(word_range);
         }
     }
     let binary_characters = text.match_indices(is_binary);
     if binary_characters.clone().count() >= BINARY_CHARACTERS_MIN {
-        key_ranges.extend(binary_characters.map(|(start, found)| start..start + found.len()));
+        suspicious_ranges.extend(binary_characters.map(|(start, found)| start..start + found.len()));
     }
-    let start = key_ranges.iter().map(|found| found.start).min()?;
-    let end = key_ranges.iter().map(|found| found.end).max()?;
+    let start = suspicious_ranges.iter().map(|found| found.start).min()?;
+    let end = suspicious_ranges.iter().map(|found| found.end).max()?;
     Some(start..end)
 }
 
@@ -71,7 +73,7 @@ pub(crate) fn is_binary(character: char) -> bool {
 }
 
 /// Returns the positions of the runs of base64 characters.
-fn words(text: &str) -> Vec<Range<usize>> {
+fn base64_words(text: &str) -> Vec<Range<usize>> {
     let mut words: Vec<Range<usize>> = Vec::new();
     for (position, _) in text.match_indices(is_base64) {
         match words.last_mut() {
@@ -92,8 +94,8 @@ fn looks_like_key(word: &str) -> bool {
     let is_path = word.matches('/').count() >= PATH_SLASHES_MIN
         && word.split('/').all(|name| name.len() <= PATH_COMPONENT_LENGTH_MAX);
     word.contains(ED25519_PREFIX)
-        || (!is_path && word.as_bytes().windows(BASE64_WINDOW).any(looks_random))
-        || word.as_bytes().windows(HEXADECIMAL_WINDOW).any(is_hexadecimal)
+        || (!is_path && word.as_bytes().windows(BASE64_WINDOW_LENGTH).any(looks_random))
+        || word.as_bytes().windows(HEXADECIMAL_KEY_LENGTH_MIN).any(is_hexadecimal)
 }
 
 /// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
@@ -115,7 +117,7 @@ fn redact_tokens(text: &str) -> String {
     for part in parts {
         let rest =
             part.trim_start_matches(|character: char| character.is_ascii_alphanumeric() || character == '-');
-        if part.len() - rest.len() > TOKEN_LENGTH_MIN {
+        if part.len() - rest.len() > NON_TOKEN_LENGTH_MAX {
             redacted.extend(["<token>", rest]);
         } else {
             redacted.extend([TOKEN_PREFIX, part]);
@@ -128,7 +130,7 @@ const PEM_MARKERS: [&str; 2] = ["-----BEGIN", "KEY-----"];
 /// Beginning of every key that this library generates, in base64.
 const ED25519_PREFIX: &str = "MC4CAQAw";
 /// Number of characters that are checked together. The shortest key has 43 in base64.
-const BASE64_WINDOW: usize = 32;
+const BASE64_WINDOW_LENGTH: usize = 32;
 /// Number of slashes from which a word may be a path. A line of base64 has one on average.
 const PATH_SLASHES_MIN: usize = 3;
 /// Length up to which the names in a path may look random. Every key in DER begins with a longer run without a slash.
@@ -138,12 +140,12 @@ const CLASS_CHANGES_MIN: usize = 12;
 /// Letters of each case in a window. Base64 has 13 on average, and a hash or a UUID has only one case.
 const LETTERS_PER_CASE_MIN: usize = 6;
 /// Length of the shortest key in hexadecimal DER. A SHA-256 hash, as in the path of a container's volume, is shorter.
-const HEXADECIMAL_WINDOW: usize = 96;
+const HEXADECIMAL_KEY_LENGTH_MIN: usize = 96;
 /// Number of binary characters from which a text counts as DER. The header of a key alone has more.
 const BINARY_CHARACTERS_MIN: usize = 5;
 const TOKEN_PREFIX: &str = "rivven1-";
 /// Length after the prefix. A name such as `rivven1-a` is far shorter than a token.
-const TOKEN_LENGTH_MIN: usize = 40;
+const NON_TOKEN_LENGTH_MAX: usize = 40;
 
 #[cfg(test)]
 mod tests {

@@ -28,9 +28,9 @@ impl Seed {
     #[must_use]
     pub fn stream(self, name: &str, index: u64) -> Stream {
         let mut key = [0; 32];
-        let words = [self.0, xxh3_64(name.as_bytes()), index].map(u64::to_le_bytes);
+        let key_parts = [self.0, xxh3_64(name.as_bytes()), index].map(u64::to_le_bytes);
         // The rest of the key stays zero.
-        key[..size_of_val(&words)].copy_from_slice(words.as_flattened());
+        key[..size_of_val(&key_parts)].copy_from_slice(key_parts.as_flattened());
         Stream { seeded: ChaCha8Rng::from_seed(key), tape: None }
     }
 
@@ -145,15 +145,15 @@ impl Stream {
     /// Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "cannot draw from an empty range: the bound is 0");
-        if let Some(word) = self.read_tape(bound) {
-            return word % bound;
+        if let Some(decision) = self.read_tape(bound) {
+            return decision % bound;
         }
         loop {
-            let (low, high) = wide_product(self.draw(), bound);
-            // A draw is rejected if `low` is below 2^64 mod `bound`. That remainder is less than `bound`, so the first
+            let (product_low, product_high) = wide_product(self.draw(), bound);
+            // A draw is rejected if `product_low` is below 2^64 mod `bound`. That remainder is less than `bound`, so the first
             // comparison usually saves the division.
-            if low >= bound || low >= bound.wrapping_neg() % bound {
-                return high;
+            if product_low >= bound || product_low >= bound.wrapping_neg() % bound {
+                return product_high;
             }
         }
     }
@@ -193,19 +193,19 @@ impl Stream {
     /// Reads the next decision among `bound` choices from the tape, unless the tape has ended.
     fn read_tape(&mut self, bound: u64) -> Option<u64> {
         let tape = self.tape.as_mut()?;
-        let remaining = &tape.bytes[tape.read..];
-        let width_bytes = if bound <= 1 << 8 {
+        let unread = &tape.bytes[tape.read..];
+        let decision_length = if bound <= 1 << 8 {
             1
         } else if bound <= 1 << 16 {
             2
         } else {
             8
         };
-        let consumed_bytes = remaining.len().min(width_bytes);
-        let mut word = [0; 8];
-        word[..consumed_bytes].copy_from_slice(&remaining[..consumed_bytes]);
-        tape.read += consumed_bytes;
-        (consumed_bytes > 0).then(|| u64::from_le_bytes(word))
+        let consumed_length = unread.len().min(decision_length);
+        let mut decision_bytes = [0; 8];
+        decision_bytes[..consumed_length].copy_from_slice(&unread[..consumed_length]);
+        tape.read += consumed_length;
+        (consumed_length > 0).then(|| u64::from_le_bytes(decision_bytes))
     }
 }
 

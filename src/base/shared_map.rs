@@ -24,7 +24,7 @@ use crate::base::sorted_map::SortedMap;
 /// Maximum number of entries in a chunk. A longer one is split.
 const CHUNK_ENTRIES_MAX: usize = 256;
 /// Number of entries below which a chunk is merged with the one before it, if both fit into one.
-const CHUNK_ENTRIES_MIN: usize = 32;
+const MERGE_THRESHOLD_ENTRIES: usize = 32;
 
 /// Chunks by their *chunk key*, which is a lower bound of the keys in the chunk.
 type Chunks<K, V> = SortedMap<K, Arc<SortedMap<K, V>>>;
@@ -110,7 +110,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         let (chunk_key, chunk) = chunk_for_update(&mut self.chunks, key)?;
         let removed = chunk.remove(key)?;
         self.length -= 1;
-        if chunk.len() < CHUNK_ENTRIES_MIN {
+        if chunk.len() < MERGE_THRESHOLD_ENTRIES {
             let chunk_key = chunk_key.clone();
             self.merge_with_previous(&chunk_key);
         }
@@ -188,10 +188,10 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     fn merge_with_previous(&mut self, chunk_key: &K) {
         let chunk = &self.chunks[chunk_key];
         let previous = self.chunks.range::<K, _>(..chunk_key).next_back();
-        let fits = previous.is_some_and(|(_, previous_chunk)| {
+        let can_merge = previous.is_some_and(|(_, previous_chunk)| {
             previous_chunk.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) / 2
         });
-        if !fits && !chunk.is_empty() {
+        if !can_merge && !chunk.is_empty() {
             return;
         }
         let previous_chunk_key = previous.map(|(previous_chunk_key, _)| previous_chunk_key.clone());

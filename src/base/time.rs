@@ -69,8 +69,8 @@ impl Sub<Duration> for Instant {
 /// Converts a duration to nanoseconds and saturates. It avoids 128-bit arithmetic, since each step of a machine adds
 /// several durations.
 fn saturating_nanos(duration: Duration) -> u64 {
-    let seconds = duration.as_secs().saturating_mul(1_000_000_000);
-    seconds.saturating_add(duration.subsec_nanos().into())
+    let whole_seconds_in_nanos = duration.as_secs().saturating_mul(1_000_000_000);
+    whole_seconds_in_nanos.saturating_add(duration.subsec_nanos().into())
 }
 
 impl fmt::Display for Instant {
@@ -97,10 +97,10 @@ impl WallSeconds {
         WallSeconds(u32::try_from(seconds.saturating_sub(WALL_ORIGIN_UNIX)).unwrap_or(u32::MAX))
     }
 
-    /// Adds `time`, rounded down to whole seconds, saturating on overflow.
+    /// Adds `duration`, rounded down to whole seconds, saturating on overflow.
     #[must_use]
-    pub fn plus(self, time: Duration) -> WallSeconds {
-        WallSeconds(self.0.saturating_add(saturating_u32(time.as_secs())))
+    pub fn plus(self, duration: Duration) -> WallSeconds {
+        WallSeconds(self.0.saturating_add(saturating_u32(duration.as_secs())))
     }
 
     /// Returns the Unix timestamp in seconds.

@@ -32,9 +32,9 @@ const NO_ATTEMPT_REASON: &str = "the request timed out before its first attempt"
 /// Range of the backoff before another attempt, in milliseconds.
 const BACKOFF_MS: Range<u64> = 10..60;
 /// Time that a node can need to reject a write.
-const REJECTION_TIME: Duration = Duration::from_millis(500);
+const REJECTION_LATENCY_MAX: Duration = Duration::from_millis(500);
 /// Time that a busy leader can need to apply or reject a command.
-const BUSY_LEADER_TIME: Duration = Duration::from_secs(4);
+const BUSY_LEADER_LATENCY_MAX: Duration = Duration::from_secs(4);
 
 /// The reason why one attempt of a request failed, as the transport reports it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -141,7 +141,7 @@ impl RequestEffect {
 #[derive(Clone, Debug)]
 pub(super) struct Attempts {
     /// Whether the request may be sent again although a node may have carried it out.
-    pub(super) may_retry: bool,
+    pub(super) is_safe_to_repeat: bool,
     /// Whether a node may have carried it out.
     pub(super) may_have_happened: bool,
     /// Reason for the last failure.
@@ -151,15 +151,15 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(may_retry: bool) -> Attempts {
-        Attempts { may_retry, may_have_happened: false, last_reason: None, certificate_refusal: None }
+    pub(super) fn new(is_safe_to_repeat: bool) -> Attempts {
+        Attempts { is_safe_to_repeat, may_have_happened: false, last_reason: None, certificate_refusal: None }
     }
 
     /// Records a failed attempt. Returns whether another one is allowed.
     pub(super) fn record_failure(&mut self, reason: String, may_have_happened: bool) -> bool {
         self.last_reason = Some(reason);
         self.may_have_happened |= may_have_happened;
-        self.may_retry || !self.may_have_happened
+        self.is_safe_to_repeat || !self.may_have_happened
     }
 
     /// Returns the reason for the last failure, followed by any earlier refusal of the certificate.
@@ -202,9 +202,9 @@ pub struct Call {
 }
 
 impl Call {
-    /// Creates the state for a request that may be retried until the deadline `until`.
+    /// Creates the state for a request that may be retried until the deadline `deadline`.
     #[must_use]
-    pub fn new(request: &Request, until: Instant) -> Call {
+    pub fn new(request: &Request, deadline: Instant) -> Call {
         let effect = RequestEffect::of(request);
         let command = if let Request::Propose(proposal) = request { proposal.command() } else { None };
         let has_command = command.is_some_and(|command| !command.is_empty());
@@ -217,7 +217,7 @@ impl Call {
             followed_redirect: false,
             refusals: Refusals::default(),
             has_command,
-            deadline: until,
+            deadline,
             first_attempt_at: None,
             attempt_started_at: Instant::ORIGIN,
         }
@@ -382,17 +382,17 @@ impl Call {
             return false;
         }
         let Some(first_attempt_at) = self.first_attempt_at else { return false };
-        let timeout = self.deadline.saturating_since(first_attempt_at);
+        let request_timeout = self.deadline.saturating_since(first_attempt_at);
         // The margin is at most 10% of the timeout.
-        let margin = REJECTION_TIME.min(timeout / 10);
+        let margin = REJECTION_LATENCY_MAX.min(request_timeout / 10);
         now + margin > self.deadline
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
-        let timeout = self.deadline.saturating_since(self.first_attempt_at.unwrap_or(now));
+        let request_timeout = self.deadline.saturating_since(self.first_attempt_at.unwrap_or(now));
         // The margin is at most 40% of the timeout.
-        let margin = BUSY_LEADER_TIME.min(timeout / 5 * 2);
+        let margin = BUSY_LEADER_LATENCY_MAX.min(request_timeout / 5 * 2);
         self.has_command && !self.may_have_happened() && now + margin > self.deadline
     }
 

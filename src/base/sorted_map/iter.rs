@@ -12,17 +12,17 @@ use super::map::{Chunk, Position, SortedMap};
 impl<K, V> SortedMap<K, V> {
     /// Iterates over the entries.
     pub fn iter(&self) -> Iter<'_, K, V> {
-        Iter { entries: self.full_range(), remaining: self.length }
+        Iter { entries: self.full_range(), remaining_count: self.length }
     }
 
     /// Iterates over the keys.
     pub fn keys(&self) -> Keys<'_, K, V> {
-        Keys { entries: self.full_range(), remaining: self.length }
+        Keys { entries: self.full_range(), remaining_count: self.length }
     }
 
     /// Iterates over the values.
     pub fn values(&self) -> Values<'_, K, V> {
-        Values { entries: self.full_range(), remaining: self.length }
+        Values { entries: self.full_range(), remaining_count: self.length }
     }
 
     /// Iterates over the entries, with mutable values.
@@ -54,19 +54,19 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let start = self.start_position(range.start_bound());
-        self.between(start, self.end_position(range.end_bound()).max(start))
+        let start = self.lower_bound_position(range.start_bound());
+        self.range_between(start, self.upper_bound_position(range.end_bound()).max(start))
     }
 
-    fn between(&self, start: Position, end: Position) -> Range<'_, K, V> {
-        let first_chunk = self.chunk(start.chunk);
-        if start.chunk == end.chunk {
-            return Range { front: &first_chunk[start.index..end.index], middle: &[], back: &[] };
+    fn range_between(&self, start: Position, end: Position) -> Range<'_, K, V> {
+        let first_chunk = self.chunk(start.chunk_index);
+        if start.chunk_index == end.chunk_index {
+            return Range { front: &first_chunk[start.entry_index..end.entry_index], middle: &[], back: &[] };
         }
         Range {
-            front: &first_chunk[start.index..first_chunk.len()],
-            middle: &self.leading_chunks[start.chunk + 1..end.chunk],
-            back: &self.chunk(end.chunk)[0..end.index],
+            front: &first_chunk[start.entry_index..first_chunk.len()],
+            middle: &self.leading_chunks[start.chunk_index + 1..end.chunk_index],
+            back: &self.chunk(end.chunk_index)[0..end.entry_index],
         }
     }
 
@@ -133,18 +133,18 @@ impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
 }
 
 /// Defines an iterator over a whole map, which knows its length and yields a part of each entry.
-macro_rules! iterator {
+macro_rules! exact_size_iterator {
     ($(#[$doc:meta])* $name:ident, $item:ty, $entry:pat => $part:expr) => {
         $(#[$doc])*
         #[must_use]
         pub struct $name<'a, K, V> {
             entries: Range<'a, K, V>,
-            remaining: usize,
+            remaining_count: usize,
         }
 
         impl<K, V> Clone for $name<'_, K, V> {
             fn clone(&self) -> Self {
-                $name { entries: self.entries.clone(), remaining: self.remaining }
+                $name { entries: self.entries.clone(), remaining_count: self.remaining_count }
             }
         }
 
@@ -153,12 +153,12 @@ macro_rules! iterator {
 
             fn next(&mut self) -> Option<$item> {
                 let $entry = self.entries.next()?;
-                self.remaining -= 1;
+                self.remaining_count -= 1;
                 Some($part)
             }
 
             fn size_hint(&self) -> (usize, Option<usize>) {
-                (self.remaining, Some(self.remaining))
+                (self.remaining_count, Some(self.remaining_count))
             }
 
             fn last(mut self) -> Option<$item> {
@@ -169,7 +169,7 @@ macro_rules! iterator {
         impl<K, V> DoubleEndedIterator for $name<'_, K, V> {
             fn next_back(&mut self) -> Option<Self::Item> {
                 let $entry = self.entries.next_back()?;
-                self.remaining -= 1;
+                self.remaining_count -= 1;
                 Some($part)
             }
         }
@@ -178,17 +178,17 @@ macro_rules! iterator {
     };
 }
 
-iterator! {
+exact_size_iterator! {
     /// The iterator of [`SortedMap::iter`].
     Iter, (&'a K, &'a V), entry => entry
 }
 
-iterator! {
+exact_size_iterator! {
     /// The iterator of [`SortedMap::keys`].
     Keys, &'a K, (key, _) => key
 }
 
-iterator! {
+exact_size_iterator! {
     /// The iterator of [`SortedMap::values`].
     Values, &'a V, (_, value) => value
 }
@@ -246,7 +246,7 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
             front: vec::IntoIter::default(),
             middle: self.leading_chunks.into_iter(),
             back: self.last_chunk,
-            remaining: self.length,
+            remaining_count: self.length,
         }
     }
 }
@@ -257,17 +257,17 @@ pub struct IntoIter<K, V> {
     front: vec::IntoIter<(K, V)>,
     middle: vec::IntoIter<Chunk<K, V>>,
     back: Chunk<K, V>,
-    remaining: usize,
+    remaining_count: usize,
 }
 
 impl<K, V> Iterator for IntoIter<K, V> {
     type Item = (K, V);
 
     fn next(&mut self) -> Option<(K, V)> {
-        if self.remaining == 0 {
+        if self.remaining_count == 0 {
             return None;
         }
-        self.remaining -= 1;
+        self.remaining_count -= 1;
         if self.front.len() == 0 {
             self.front = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back)).into_iter();
         }
@@ -275,6 +275,6 @@ impl<K, V> Iterator for IntoIter<K, V> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.remaining, Some(self.remaining))
+        (self.remaining_count, Some(self.remaining_count))
     }
 }

@@ -24,12 +24,12 @@ pub struct SortedMap<K, V> {
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Position {
     /// Index of the chunk. The last chunk has the index `leading_chunks.len()`.
-    pub(super) chunk: usize,
+    pub(super) chunk_index: usize,
     /// Index within that chunk.
-    pub(super) index: usize,
+    pub(super) entry_index: usize,
 }
 
-const FIRST_POSITION: Position = Position { chunk: 0, index: 0 };
+const FIRST_POSITION: Position = Position { chunk_index: 0, entry_index: 0 };
 
 impl<K, V> SortedMap<K, V> {
     /// Creates an empty map, without allocating.
@@ -62,7 +62,7 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let Ok(position) = self.search(key) else { return None };
-        let (_, value) = &self.chunk(position.chunk)[position.index];
+        let (_, value) = &self.chunk(position.chunk_index)[position.entry_index];
         Some(value)
     }
 
@@ -103,7 +103,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let position = self.position_before(self.end_position(Bound::Included(key)))?;
+        let position = self.position_before(self.upper_bound_position(Bound::Included(key)))?;
         let (key, value) = self.entry_at_mut(position);
         Some((key, value))
     }
@@ -115,7 +115,7 @@ impl<K, V> SortedMap<K, V> {
     {
         // Most keys are IDs that ascend, and need no search.
         let search_result = match self.last_chunk.as_slice() {
-            [.., (last_key, _)] if last_key.cmp(&key).is_lt() => Err(self.end()),
+            [.., (last_key, _)] if last_key.cmp(&key).is_lt() => Err(self.end_position()),
             _ => self.search(&key),
         };
         match search_result {
@@ -154,7 +154,7 @@ impl<K, V> SortedMap<K, V> {
 
     /// Removes the entry with the greatest key.
     pub fn pop_last(&mut self) -> Option<(K, V)> {
-        let mut position = self.position_before(self.end())?;
+        let mut position = self.position_before(self.end_position())?;
         Some(self.remove_at(&mut position))
     }
 
@@ -172,11 +172,12 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Ord,
     {
-        let mut position = self.start_position(range.start_bound());
+        let mut position = self.lower_bound_position(range.start_bound());
         core::iter::from_fn(move || {
-            while position < self.end() {
-                let Some((key, value)) = self.chunk_mut(position.chunk).get_mut(position.index) else {
-                    position = Position { chunk: position.chunk + 1, index: 0 };
+            while position < self.end_position() {
+                let Some((key, value)) = self.chunk_mut(position.chunk_index).get_mut(position.entry_index)
+                else {
+                    position = Position { chunk_index: position.chunk_index + 1, entry_index: 0 };
                     continue;
                 };
                 if !range.contains(key) {
@@ -185,7 +186,7 @@ impl<K, V> SortedMap<K, V> {
                 if condition(key, value) {
                     return Some(self.remove_at(&mut position));
                 }
-                position.index += 1;
+                position.entry_index += 1;
             }
             None
         })
@@ -197,19 +198,19 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let (Ok(position) | Err(position)) = self.search(key);
-        let mut upper = SortedMap::new();
-        upper.leading_chunks = self.leading_chunks.split_off(position.chunk);
-        upper.last_chunk = mem::take(&mut self.last_chunk);
-        if position.index > 0 {
+        let mut split_map = SortedMap::new();
+        split_map.leading_chunks = self.leading_chunks.split_off(position.chunk_index);
+        split_map.last_chunk = mem::take(&mut self.last_chunk);
+        if position.entry_index > 0 {
             // `key` is inside a chunk, whose entries before `key` stay in this map.
-            let upper_entries = upper.chunk_mut(0).split_off(position.index);
-            self.last_chunk = mem::replace(upper.chunk_mut(0), upper_entries);
+            let split_entries = split_map.chunk_mut(0).split_off(position.entry_index);
+            self.last_chunk = mem::replace(split_map.chunk_mut(0), split_entries);
         }
-        for chunk_index in 0..=upper.leading_chunks.len() {
-            upper.length += upper.chunk(chunk_index).len();
+        for chunk_index in 0..=split_map.leading_chunks.len() {
+            split_map.length += split_map.chunk(chunk_index).len();
         }
-        self.length -= upper.length;
-        upper
+        self.length -= split_map.length;
+        split_map
     }
 
     /// Returns `Ok` with the position of a key, or `Err` with the position at which it belongs. That is the end of a chunk
@@ -233,56 +234,56 @@ impl<K, V> SortedMap<K, V> {
         }
         let chunk_index = candidate_chunks.start;
         let entries = self.chunk(chunk_index);
-        let mut candidate_indexes = 0..entries.len();
-        while candidate_indexes.start < candidate_indexes.end {
-            let index = (candidate_indexes.start + candidate_indexes.end) / 2;
-            let (candidate, _) = &entries[index];
-            match candidate.borrow().cmp(key) {
-                Ordering::Less => candidate_indexes.start = index + 1,
-                Ordering::Equal => return Ok(Position { chunk: chunk_index, index }),
-                Ordering::Greater => candidate_indexes.end = index,
+        let mut candidate_entries = 0..entries.len();
+        while candidate_entries.start < candidate_entries.end {
+            let entry_index = (candidate_entries.start + candidate_entries.end) / 2;
+            let (candidate_key, _) = &entries[entry_index];
+            match candidate_key.borrow().cmp(key) {
+                Ordering::Less => candidate_entries.start = entry_index + 1,
+                Ordering::Equal => return Ok(Position { chunk_index, entry_index }),
+                Ordering::Greater => candidate_entries.end = entry_index,
             }
         }
-        Err(Position { chunk: chunk_index, index: candidate_indexes.start })
+        Err(Position { chunk_index, entry_index: candidate_entries.start })
     }
 
     /// Returns the position before the entries that a lower bound admits.
-    pub(super) fn start_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
+    pub(super) fn lower_bound_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
     {
         // The entries from `key` on begin at the end of those below `key`, and likewise for an exclusive bound.
         match bound {
-            Bound::Included(key) => self.end_position(Bound::Excluded(key)),
-            Bound::Excluded(key) => self.end_position(Bound::Included(key)),
+            Bound::Included(key) => self.upper_bound_position(Bound::Excluded(key)),
+            Bound::Excluded(key) => self.upper_bound_position(Bound::Included(key)),
             Bound::Unbounded => FIRST_POSITION,
         }
     }
 
     /// Returns the position after the entries that an upper bound admits.
-    pub(super) fn end_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
+    pub(super) fn upper_bound_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
     {
-        let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return self.end() };
+        let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return self.end_position() };
         match self.search(key) {
             Ok(position) if matches!(bound, Bound::Included(_)) => {
-                Position { index: position.index + 1, ..position }
+                Position { entry_index: position.entry_index + 1, ..position }
             }
             Ok(position) | Err(position) => position,
         }
     }
 
-    fn end(&self) -> Position {
-        Position { chunk: self.leading_chunks.len(), index: self.last_chunk.len() }
+    fn end_position(&self) -> Position {
+        Position { chunk_index: self.leading_chunks.len(), entry_index: self.last_chunk.len() }
     }
 
     fn position_before(&self, position: Position) -> Option<Position> {
-        if position.index > 0 {
-            return Some(Position { index: position.index - 1, ..position });
+        if position.entry_index > 0 {
+            return Some(Position { entry_index: position.entry_index - 1, ..position });
         }
-        let chunk_index = position.chunk.checked_sub(1)?;
-        Some(Position { chunk: chunk_index, index: self.chunk(chunk_index).len() - 1 })
+        let chunk_index = position.chunk_index.checked_sub(1)?;
+        Some(Position { chunk_index, entry_index: self.chunk(chunk_index).len() - 1 })
     }
 
     pub(super) fn chunk(&self, chunk_index: usize) -> &[(K, V)] {
@@ -304,23 +305,27 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub(super) fn entry_at_mut(&mut self, position: Position) -> &mut (K, V) {
-        &mut self.chunk_mut(position.chunk).as_mut_slice()[position.index]
+        &mut self.chunk_mut(position.chunk_index).as_mut_slice()[position.entry_index]
     }
 
     /// Inserts an entry, and returns its position.
     #[inline(never)]
     pub(super) fn insert_at(&mut self, mut position: Position, key: K, value: V) -> Position {
-        if let Some(split_index) = split_point(self.chunk(position.chunk).len(), position.index, self.length)
+        if let Some(split_index) =
+            split_point(self.chunk(position.chunk_index).len(), position.entry_index, self.length)
         {
-            let chunk = self.chunk_mut(position.chunk);
+            let chunk = self.chunk_mut(position.chunk_index);
             let upper_half = chunk.split_off(split_index);
             let lower_half = mem::replace(chunk, upper_half);
-            self.leading_chunks.insert(position.chunk, lower_half);
-            if position.index >= split_index {
-                position = Position { chunk: position.chunk + 1, index: position.index - split_index };
+            self.leading_chunks.insert(position.chunk_index, lower_half);
+            if position.entry_index >= split_index {
+                position = Position {
+                    chunk_index: position.chunk_index + 1,
+                    entry_index: position.entry_index - split_index,
+                };
             }
         }
-        self.chunk_mut(position.chunk).insert(position.index, (key, value));
+        self.chunk_mut(position.chunk_index).insert(position.entry_index, (key, value));
         self.length += 1;
         position
     }
@@ -328,15 +333,18 @@ impl<K, V> SortedMap<K, V> {
     /// Removes an entry. Afterwards, `position` is the position that follows it.
     #[inline(never)]
     fn remove_at(&mut self, position: &mut Position) -> (K, V) {
-        let entry = self.chunk_mut(position.chunk).remove(position.index);
+        let entry = self.chunk_mut(position.chunk_index).remove(position.entry_index);
         self.length -= 1;
-        if position.chunk < self.leading_chunks.len() {
-            self.merge_with_next(position.chunk);
+        if position.chunk_index < self.leading_chunks.len() {
+            self.merge_with_next(position.chunk_index);
         }
-        if position.chunk > 0
-            && let Some(previous_chunk_length) = self.merge_with_next(position.chunk - 1)
+        if position.chunk_index > 0
+            && let Some(previous_chunk_length) = self.merge_with_next(position.chunk_index - 1)
         {
-            *position = Position { chunk: position.chunk - 1, index: previous_chunk_length + position.index };
+            *position = Position {
+                chunk_index: position.chunk_index - 1,
+                entry_index: previous_chunk_length + position.entry_index,
+            };
         }
         entry
     }
@@ -345,15 +353,17 @@ impl<K, V> SortedMap<K, V> {
     /// `None` if nothing was merged.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
-        let length = self.chunk(chunk_index).len();
-        if length > 0 && length + self.chunk(chunk_index + 1).len() > chunk_capacity(self.length) / 2 {
+        let chunk_length = self.chunk(chunk_index).len();
+        if chunk_length > 0
+            && chunk_length + self.chunk(chunk_index + 1).len() > chunk_capacity(self.length) / 2
+        {
             return None;
         }
         let mut merged = self.leading_chunks.remove(chunk_index);
-        let next = self.chunk_mut(chunk_index);
-        merged.append(next);
-        *next = merged;
-        Some(length)
+        let next_chunk = self.chunk_mut(chunk_index);
+        merged.append(next_chunk);
+        *next_chunk = merged;
+        Some(chunk_length)
     }
 
     #[inline(never)]
@@ -372,14 +382,14 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-/// Returns the index at which a chunk must be split before an insertion at `index`, if it is full.
+/// Returns the index at which a chunk must be split before an insertion at `entry_index`, if it is full.
 #[inline]
-fn split_point(chunk_length: usize, index: usize, map_length: usize) -> Option<usize> {
+fn split_point(chunk_length: usize, entry_index: usize, map_length: usize) -> Option<usize> {
     if chunk_length < CHUNK_CAPACITY_MIN || chunk_length < chunk_capacity(map_length) {
         return None;
     }
     // An append starts a new chunk instead of halving this one, so that ascending keys fill their chunks completely.
-    Some(if index == chunk_length { chunk_length } else { chunk_length / 2 })
+    Some(if entry_index == chunk_length { chunk_length } else { chunk_length / 2 })
 }
 
 /// Returns about the square root of the length of a map. It is a power of two, like the capacity of a growing vector.

@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 
 pub(crate) use self::payload::Payload;
 use super::call::Failure;
-use crate::base::fair::{FairQueue, Turn};
+use crate::base::fair::{FairQueue, QueueKey};
 use crate::base::flow::{CHUNKS_PER_WINDOW, Window};
 use crate::base::id::{ClusterId, PartitionId};
 use crate::base::primitives::saturating_u32;
@@ -39,7 +39,7 @@ use crate::partition::replicas::exchange::{
 };
 
 /// Time for which a node holds an exchange while it has no answers.
-const IDLE_WAIT: Duration = Duration::from_secs(5);
+const LONG_POLL_WAIT: Duration = Duration::from_secs(5);
 /// Time for which a node holds an exchange with batches. Its reply opens the window, even if a partition cannot commit.
 const WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Delay of the next poll after a failure.
@@ -50,10 +50,10 @@ const WRITE_EXCHANGES_MAX: usize = 64;
 /// Number of exchanges that a consumer may have in flight, however small its window is.
 const READ_EXCHANGES_MIN: usize = 2;
 /// Maximum window of a consumer on a link without latency. A larger one would only take the node's memory.
-const READ_WINDOW_BYTES: usize = 2 * 1024 * 1024;
+const READ_WINDOW_BASE_BYTES: usize = 2 * 1024 * 1024;
 
 /// Bytes that are added to that maximum for each millisecond of the round trip.
-const READ_WINDOW_BYTES_PER_MS: usize = 64 * 1024;
+const READ_WINDOW_BYTES_PER_ROUND_TRIP_MS: usize = 64 * 1024;
 
 /// The outcome of a question: the reply that it would have got alone, and the cluster that has answered.
 pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
@@ -68,19 +68,19 @@ pub(crate) struct Channel {
     /// The node's mailbox for this session, once it has replied.
     mailbox: Option<MailboxId>,
     /// Last value of the counter from which both the tags of questions and the numbers of exchanges are taken.
-    last_number: u64,
+    last_issued_number: u64,
     /// Questions that are not sent yet.
-    queued: FairQueue<PartitionId, QueuedQuestion>,
+    queued_questions: FairQueue<PartitionId, QueuedQuestion>,
     /// Position of each unsent question in `queued`, by its tag.
-    turns_by_tag: SortedMap<u64, Turn>,
+    queue_keys_by_tag: SortedMap<u64, QueueKey>,
     /// Questions that were sent and have no answer, by their tags.
     open_questions: SortedMap<u64, OpenQuestion>,
     /// Number of urgent questions in `open_questions`.
-    urgent_count: usize,
+    urgent_question_count: usize,
     /// Bytes of records that the queued and open questions ask for without waiting.
     backlog_bytes: usize,
     /// Exchanges without a reply, by their numbers. They include those of earlier sessions.
-    exchanges: SortedMap<u64, ExchangeInFlight>,
+    exchanges_in_flight: SortedMap<u64, ExchangeInFlight>,
     window: Window,
     /// Bytes of records in the longest recent reply, as an estimate for the next. The last reply alone could be short, and would
     /// then admit so many polls that new questions would not fit into the window.
@@ -88,7 +88,7 @@ pub(crate) struct Channel {
     /// Whether the last reply had as many bytes of records as its exchange allowed. The node then has more records, even if no question is urgent.
     has_exhausted_grant: bool,
     /// End of the backoff after a failed exchange.
-    next_poll_at: Instant,
+    poll_backoff_until: Instant,
     /// Outcomes that were not polled yet, each with the tag of its question.
     outcomes: VecDeque<(u64, Outcome)>,
 }
@@ -101,7 +101,7 @@ struct QueuedQuestion {
 }
 
 impl QueuedQuestion {
-    fn bytes(&self) -> usize {
+    fn payload_bytes(&self) -> usize {
         self.payload.as_ref().map_or(0, Payload::bytes)
     }
 }
@@ -121,7 +121,7 @@ struct OpenQuestion {
 struct ExchangeInFlight {
     session: u64,
     /// Bytes of the batches that it carries.
-    bytes: usize,
+    payload_bytes: usize,
     /// Bytes of records that the reply may contain.
     granted_bytes: usize,
     /// `false` for a poll, which only fetches answers.
@@ -136,55 +136,56 @@ impl Channel {
             session: session_rng.draw(),
             session_rng,
             mailbox: None,
-            last_number: 0,
-            queued: FairQueue::default(),
-            turns_by_tag: SortedMap::new(),
+            last_issued_number: 0,
+            queued_questions: FairQueue::default(),
+            queue_keys_by_tag: SortedMap::new(),
             open_questions: SortedMap::new(),
-            urgent_count: 0,
+            urgent_question_count: 0,
             backlog_bytes: 0,
-            exchanges: SortedMap::new(),
+            exchanges_in_flight: SortedMap::new(),
             window: Window::default(),
             recent_reply_bytes_max: 0,
             has_exhausted_grant: false,
-            next_poll_at: Instant::ORIGIN,
+            poll_backoff_until: Instant::ORIGIN,
             outcomes: VecDeque::new(),
         }
     }
 
     /// Queues a question, and returns its tag. One that appends a batch gets its records from `payload`.
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
-        self.last_number += 1;
-        let tag = self.last_number;
+        self.last_issued_number += 1;
+        let tag = self.last_issued_number;
         self.backlog_bytes += addressed.question.backlog();
         let question = QueuedQuestion { tag, addressed, payload };
-        let turn = self.queued.push(question.addressed.partition, question.bytes(), question);
-        self.turns_by_tag.insert(tag, turn);
+        let queue_key =
+            self.queued_questions.push(question.addressed.partition, question.payload_bytes(), question);
+        self.queue_keys_by_tag.insert(tag, queue_key);
         tag
     }
 
     /// Returns whether a question waits to be sent.
     pub(crate) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
+        !self.queued_questions.is_empty()
     }
 
     /// Returns the records of a batch, if it is not sent yet.
     pub(crate) fn unsent_payload(&mut self, tag: u64) -> Option<&mut Payload> {
-        let turn = *self.turns_by_tag.get(&tag)?;
-        self.queued.get_mut(turn)?.payload.as_mut()
+        let queue_key = *self.queue_keys_by_tag.get(&tag)?;
+        self.queued_questions.get_mut(queue_key)?.payload.as_mut()
     }
 
     /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
     pub(crate) fn withdraw(&mut self, tag: u64) -> bool {
         self.close_question(tag);
-        let Some(turn) = self.turns_by_tag.remove(&tag) else { return false };
-        let Some(unsent_question) = self.queued.remove(turn) else { return false };
+        let Some(queue_key) = self.queue_keys_by_tag.remove(&tag) else { return false };
+        let Some(unsent_question) = self.queued_questions.remove(queue_key) else { return false };
         self.backlog_bytes -= unsent_question.addressed.question.backlog();
         true
     }
 
     /// Fails the questions that are not sent yet, because the node cannot be reached.
     pub(crate) fn fail_queued(&mut self, failure: &Failure) {
-        while let Some(tag) = self.turns_by_tag.keys().next().copied() {
+        while let Some(tag) = self.queue_keys_by_tag.keys().next().copied() {
             self.withdraw(tag);
             self.fail_question(tag, Err(failure.clone()));
         }
@@ -199,7 +200,7 @@ impl Channel {
     fn close_question(&mut self, tag: u64) -> bool {
         let Some(question) = self.open_questions.remove(&tag) else { return false };
         if question.is_urgent {
-            self.urgent_count -= 1;
+            self.urgent_question_count -= 1;
         }
         self.backlog_bytes -= question.backlog_bytes;
         true
@@ -211,9 +212,10 @@ impl Channel {
         match self.direction {
             Direction::Write => self.window.limit(),
             Direction::Read => {
-                let bytes_max =
-                    READ_WINDOW_BYTES_PER_MS.saturating_mul(round_trip_ms).saturating_add(READ_WINDOW_BYTES);
-                self.window.limit().min(bytes_max)
+                let read_window_bytes_max = READ_WINDOW_BYTES_PER_ROUND_TRIP_MS
+                    .saturating_mul(round_trip_ms)
+                    .saturating_add(READ_WINDOW_BASE_BYTES);
+                self.window.limit().min(read_window_bytes_max)
             }
         }
     }
@@ -229,11 +231,12 @@ impl Channel {
         let chunk_bytes = self.limit().div_ceil(CHUNKS_PER_WINDOW);
         let mut exchange_count = 0;
         let mut bytes_in_flight = 0;
-        for exchange in self.exchanges.values().filter(|exchange| exchange.session == self.session) {
+        for exchange in self.exchanges_in_flight.values().filter(|exchange| exchange.session == self.session)
+        {
             exchange_count += 1;
-            bytes_in_flight += exchange.bytes;
+            bytes_in_flight += exchange.payload_bytes;
         }
-        let has_capacity = match self.direction {
+        let fits_into_window = match self.direction {
             Direction::Write => exchange_count < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes,
             Direction::Read => {
                 let expected_reply_bytes = chunk_bytes.max(self.recent_reply_bytes_max);
@@ -244,12 +247,13 @@ impl Channel {
         let wanted_poll_count = match self.direction {
             Direction::Write => 1,
             Direction::Read if self.has_exhausted_grant => self.open_questions.len(),
-            Direction::Read => self.urgent_count.max(1),
+            Direction::Read => self.urgent_question_count.max(1),
         };
-        let is_poll_due =
-            !self.open_questions.is_empty() && exchange_count < wanted_poll_count && self.next_poll_at <= now;
-        let has_work = !self.queued.is_empty() || is_poll_due;
-        if !has_capacity || !has_work {
+        let is_poll_due = !self.open_questions.is_empty()
+            && exchange_count < wanted_poll_count
+            && self.poll_backoff_until <= now;
+        let has_work = !self.queued_questions.is_empty() || is_poll_due;
+        if !fits_into_window || !has_work {
             return None;
         }
         Some(self.begin_exchange(now, chunk_bytes))
@@ -257,15 +261,16 @@ impl Channel {
 
     /// Takes queued questions up to `chunk_bytes`, or a single larger one, and returns their exchange with its number.
     fn begin_exchange(&mut self, now: Instant, chunk_bytes: usize) -> (u64, Request) {
-        self.last_number += 1;
-        let exchange_number = self.last_number;
+        self.last_issued_number += 1;
+        let exchange_number = self.last_issued_number;
         let mut questions = Vec::new();
-        let mut bytes = 0;
+        let mut payload_bytes = 0;
         while questions.len() < questions_max()
-            && let Some(next_question) =
-                self.queued.pop_if(|next_question| bytes == 0 || bytes + next_question.bytes() <= chunk_bytes)
+            && let Some(next_question) = self.queued_questions.pop_if(|next_question| {
+                payload_bytes == 0 || payload_bytes + next_question.payload_bytes() <= chunk_bytes
+            })
         {
-            bytes += next_question.bytes();
+            payload_bytes += next_question.payload_bytes();
             let QueuedQuestion { tag, mut addressed, payload } = next_question;
             if let Some(payload) = payload {
                 payload.fill(&mut addressed.question);
@@ -273,27 +278,33 @@ impl Channel {
             let is_urgent = addressed.question.is_urgent();
             let backlog_bytes = addressed.question.backlog();
             if is_urgent {
-                self.urgent_count += 1;
+                self.urgent_question_count += 1;
             }
-            self.turns_by_tag.remove(&tag);
+            self.queue_keys_by_tag.remove(&tag);
             self.open_questions.insert(tag, OpenQuestion { exchange_number, is_urgent, backlog_bytes });
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, addressed)| addressed.question.produce().is_some());
         let session = self.session;
         let has_questions = !questions.is_empty();
-        self.exchanges.insert(
+        self.exchanges_in_flight.insert(
             exchange_number,
-            ExchangeInFlight { session, bytes, granted_bytes: chunk_bytes, has_questions, sent_at: now },
+            ExchangeInFlight {
+                session,
+                payload_bytes,
+                granted_bytes: chunk_bytes,
+                has_questions,
+                sent_at: now,
+            },
         );
-        let wait = if has_batch { WRITE_WAIT } else { IDLE_WAIT };
+        let wait = if has_batch { WRITE_WAIT } else { LONG_POLL_WAIT };
         let exchange = Exchange { session, bytes: saturating_u32(chunk_bytes), wait, questions };
         (exchange_number, Request::of_exchange(self.direction, &exchange))
     }
 
     /// Handles the outcome of an exchange.
     pub(crate) fn answered(&mut self, now: Instant, exchange_number: u64, outcome: Result<Reply, Failure>) {
-        let Some(exchange) = self.exchanges.remove(&exchange_number) else { return };
+        let Some(exchange) = self.exchanges_in_flight.remove(&exchange_number) else { return };
         if exchange.session != self.session {
             return;
         }
@@ -307,7 +318,7 @@ impl Channel {
             Ok(_) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
             Err(failure) => Err(failure),
         };
-        self.next_poll_at = now + POLL_BACKOFF;
+        self.poll_backoff_until = now + POLL_BACKOFF;
         let is_busy = failed_outcome == Ok(Reply::Rejected(Rejection::Busy));
         let may_have_lost_answers = matches!(failed_outcome, Err(Failure::Lost(_)));
         let keeps_session = is_busy || (exchange.has_questions && !may_have_lost_answers);
@@ -333,7 +344,7 @@ impl Channel {
         let Exchanged { cluster, mailbox, answers } = exchanged;
         self.window.record_round_trip(now.saturating_since(exchange.sent_at));
         let reply_bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
-        self.window.acknowledge(now, exchange.bytes + reply_bytes);
+        self.window.acknowledge(now, exchange.payload_bytes + reply_bytes);
         if reply_bytes > 0 {
             // The maximum decays by a sixteenth with each reply.
             self.recent_reply_bytes_max =
@@ -350,7 +361,7 @@ impl Channel {
             self.reset_session("the node has restarted, or has dropped an idle session".to_owned());
         }
         // The node may drop an idle mailbox. With nothing outstanding no answer is lost, so any mailbox is accepted next time.
-        if self.open_questions.is_empty() && self.exchanges.is_empty() {
+        if self.open_questions.is_empty() && self.exchanges_in_flight.is_empty() {
             self.mailbox = None;
         }
     }
@@ -372,7 +383,7 @@ impl Channel {
 
     /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        (now < self.next_poll_at && !self.open_questions.is_empty()).then_some(self.next_poll_at)
+        (now < self.poll_backoff_until && !self.open_questions.is_empty()).then_some(self.poll_backoff_until)
     }
 }
 

@@ -27,7 +27,7 @@ fn idle_read() -> PartitionRequest {
     PartitionRequest::Consume(Consume {
         from: Offset::default(),
         bytes: 1000,
-        wait: IDLE_WAIT,
+        wait: LONG_POLL_WAIT,
         from_anybody: false,
     })
 }
@@ -92,8 +92,13 @@ fn one_short_reply_after_a_long_one_does_not_add_polls() {
 
 #[test]
 fn batches_of_all_partitions_share_one_window() {
-    let produce =
-        Produce { acks: Acks::All, timeout: IDLE_WAIT, count: 1, stamp: None, records: Default::default() };
+    let produce = Produce {
+        acks: Acks::All,
+        timeout: LONG_POLL_WAIT,
+        count: 1,
+        stamp: None,
+        records: Default::default(),
+    };
     let mut channel = channel(Direction::Write, 64, &PartitionRequest::Produce(produce));
     let first = sent(&mut channel);
     assert_eq!(first.len(), 3);
@@ -109,7 +114,7 @@ fn lost_reply_or_new_mailbox_fails_all_open_questions() {
         let mut channel = channel(Direction::Read, 3, &idle_read());
         for outcome in [Ok(empty(1)), Ok(Reply::Rejected(Rejection::Busy)), outcome] {
             assert_eq!(channel.poll(), None);
-            let (number, _) = channel.next_exchange(NOW + IDLE_WAIT).unwrap();
+            let (number, _) = channel.next_exchange(NOW + LONG_POLL_WAIT).unwrap();
             channel.answered(NOW, number, outcome);
         }
         let lost =
