@@ -61,7 +61,8 @@ pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
 /// Encodes a value of a user's type, which bincode may be unable to encode.
 pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::new();
-    bincode::serde::encode_into_writer(value, Appender(&mut bytes), FORMAT).map_err(malformed)?;
+    bincode::serde::encode_into_writer(value, AppendingWriter { buffer: &mut bytes }, FORMAT)
+        .map_err(malformed)?;
     Ok(bytes)
 }
 
@@ -71,19 +72,21 @@ pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     bincode::serde::encode_into_writer(value, &mut writer, FORMAT).is_ok() && writer.expected.is_empty()
 }
 
-/// A writer that fails unless it gets these bytes.
+/// A writer that fails at the first write that differs from the expected bytes.
 struct ComparingWriter<'a> {
+    /// The expected bytes that no write has matched yet.
     expected: &'a [u8],
 }
 
 impl bincode::enc::write::Writer for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.expected = self.expected.strip_prefix(bytes).ok_or(EncodeError::UnexpectedEnd)?;
+        let Some(rest) = self.expected.strip_prefix(bytes) else { return Err(EncodeError::UnexpectedEnd) };
+        self.expected = rest;
         Ok(())
     }
 }
 
-/// Decodes a value from the start of `bytes` with a seed, and returns it with its encoded length.
+/// Decodes a value from the start of `bytes` with a [`DeserializeSeed`], and returns it with its encoded length.
 pub(crate) fn decode_seed<'a, S: DeserializeSeed<'a>>(
     seed: S,
     bytes: &'a [u8],
@@ -93,8 +96,8 @@ pub(crate) fn decode_seed<'a, S: DeserializeSeed<'a>>(
 
 /// Encodes a short value into memory of exactly its length.
 ///
-/// The value is measured first. That takes less time than to let the memory grow, after which [`Bytes`] would also need
-/// a second allocation.
+/// Measuring the value first is faster than growing a vector. It also leaves no spare capacity, for which [`Bytes`] would
+/// need a second allocation.
 ///
 /// # Panics
 ///
@@ -117,7 +120,9 @@ pub fn encoded_length<T: Serialize>(value: &T) -> usize {
     size_writer.bytes_written
 }
 
-/// Returns whether an encoded value is longer than `bytes_max`, without measuring further. `None` if it cannot be encoded.
+/// Returns whether the encoding of a value is longer than `bytes_max`, or `None` if the value cannot be encoded.
+///
+/// It stops encoding at that limit.
 pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes_max: usize) -> Option<bool> {
     match bincode::serde::encode_into_writer(value, BoundedWriter { remaining_bytes: bytes_max }, FORMAT) {
         Ok(()) => Some(false),
@@ -126,15 +131,17 @@ pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes_max: usize) -> Optio
     }
 }
 
-/// Discards what is written, and fails after this many bytes.
+/// A writer that discards its input, and fails with `UnexpectedEnd` if that exceeds `remaining_bytes`.
 struct BoundedWriter {
     remaining_bytes: usize,
 }
 
 impl bincode::enc::write::Writer for BoundedWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.remaining_bytes =
-            self.remaining_bytes.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        if bytes.len() > self.remaining_bytes {
+            return Err(EncodeError::UnexpectedEnd);
+        }
+        self.remaining_bytes -= bytes.len();
         Ok(())
     }
 }
@@ -149,25 +156,29 @@ pub(crate) fn encode_shared<T: Serialize>(value: &T, buffer: &mut BytesMut) -> B
     buffer.split().freeze()
 }
 
-/// Encodes a value and appends it to a buffer.
-pub(crate) fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
-    bincode::serde::encode_into_writer(value, Appender(bytes), FORMAT)
+/// Like [`encode_into`], for any kind of buffer.
+pub(crate) fn write<T: Serialize>(value: &T, buffer: &mut impl BufMut) {
+    bincode::serde::encode_into_writer(value, AppendingWriter { buffer }, FORMAT)
         .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }
 
-/// Serializes a slice with one copy, for `serialize_with`. By default, serde produces the same encoding byte by byte.
+/// Serializes a byte slice with one copy, for `#[serde(serialize_with = "codec::bytes")]`.
+///
+/// Without that attribute, serde produces the same encoding byte by byte.
 pub(crate) fn bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 
 /// A writer that appends to a buffer.
-struct Appender<'a, B>(&'a mut B);
+struct AppendingWriter<'a, B> {
+    buffer: &'a mut B,
+}
 
-impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
+impl<B: BufMut> bincode::enc::write::Writer for AppendingWriter<'_, B> {
     // Most writes have one byte. Inlined, they need no call of `memcpy`.
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0.put_slice(bytes);
+        self.buffer.put_slice(bytes);
         Ok(())
     }
 }
@@ -214,14 +225,15 @@ pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
 /// Decodes a value of at most `bytes_max` bytes from the start of `bytes`, and returns it with its encoded length.
 ///
 /// bincode's limit is part of a decoder's type, so each limit would compile every `Deserialize` implementation again. Instead,
-/// there is one decoder with the limit `STATE_BYTES_MAX`, which first counts `STATE_BYTES_MAX - bytes_max` bytes as read.
+/// there is one decoder with the limit `STATE_BYTES_MAX`, and [`SizeLimited`] lowers that limit to `bytes_max` at run time.
 fn decode_within<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     bytes_max: usize,
 ) -> Result<(T, usize), CodecError> {
     let format = FORMAT.with_limit::<STATE_BYTES_MAX>();
-    let decoded = bincode::borrow_decode_from_slice_with_context(bytes, format, bytes_max);
-    decoded.map(|(SizeLimited(value), value_length)| (value, value_length)).map_err(malformed)
+    let (SizeLimited(value), value_length) =
+        bincode::borrow_decode_from_slice_with_context(bytes, format, bytes_max).map_err(malformed)?;
+    Ok((value, value_length))
 }
 
 /// Decodes a value within the size limit that is passed as the decoder's context.
@@ -229,8 +241,9 @@ struct SizeLimited<T>(T);
 
 impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for SizeLimited<T> {
     fn borrow_decode<D: BorrowDecoder<'a, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let unavailable_bytes = STATE_BYTES_MAX - *decoder.context();
-        decoder.claim_bytes_read(unavailable_bytes)?;
+        let bytes_max = *decoder.context();
+        // Use up the decoder's limit until only `bytes_max` is left. This consumes no input.
+        decoder.claim_bytes_read(STATE_BYTES_MAX - bytes_max)?;
         BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| SizeLimited(value))
     }
 }

@@ -1,11 +1,13 @@
 //! A queue in which flows, such as partitions, get equal shares of bytes.
 //!
-//! This is fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). Each item starts and ends at a *virtual time*, which counts the
-//! bytes of its flow, and items leave in the order of their ends. A flow that was idle starts at the earliest start of any item that
-//! waits (Goyal, Vin and Cheng, 1996). The items of one flow keep their order.
+//! This is fair queueing (Demers, Keshav and Shenker, SIGCOMM 1989). Each item has a start and an end in *virtual time*, whose
+//! unit is bytes: it starts where the previous item of its flow ends, and lasts for its size. Items leave in the order of their
+//! ends, so those of one flow keep their order. A flow that was idle starts at the queue's current virtual time, which never
+//! passes the start of a waiting item (Goyal, Vin and Cheng, 1996).
 //!
-//! A flow that has used at most 16 KiB more than its share is *quiet*. Its next item leaves near its start, like that of a sparse flow in FQ-CoDel
-//! (RFC 8290), and its later items wait for longer. So it overtakes the backlog of all others, even if it is large.
+//! A flow is *quiet* if it has no item in the queue, and has used at most 16 KiB more than its share. FQ-CoDel (RFC 8290) calls
+//! such a flow sparse. Its next item leaves near its start instead of at its end, and so overtakes the backlog of all other
+//! flows, even if it is large. The later items of the flow still wait for that end.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -16,14 +18,11 @@ use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
 /// Bytes by which a quiet flow may be ahead of its share.
-///
-/// An item of a quiet flow leaves at `min(end, start + QUIET_BYTES + size / QUIET_DELAY_DIVISOR)`. So a large one still lets
-/// the small items of all flows go first.
 const QUIET_BYTES: u64 = 16 * 1024;
-/// Reduces the weight of an item's size in that formula.
+/// Divisor of an item's size in the delay of a quiet flow, which lets the smaller of two such items leave first.
 const QUIET_DELAY_DIVISOR: u64 = 1024;
 
-/// The position of an item in its queue.
+/// Identifies an item in its queue. Items leave in the order of their keys.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct QueueKey {
     /// Virtual time at which the item leaves.
@@ -40,7 +39,7 @@ struct Queued<F, T> {
     item: T,
 }
 
-/// Items of type `T` that wait, each of a flow of type `F`.
+/// A queue of items of type `T`, each of which belongs to a flow of type `F`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct FairQueue<F: Ord, T> {
     items: SortedMap<QueueKey, Queued<F, T>>,
@@ -48,9 +47,9 @@ pub(crate) struct FairQueue<F: Ord, T> {
     item_starts: BTreeSet<(u64, u64)>,
     /// Number of items of each flow that has any.
     item_counts: SortedMap<F, usize>,
-    /// Virtual time at which the last item of each flow ends, until that has passed.
+    /// Virtual time at which the last item of each flow ends, until the queue's virtual time has reached it.
     flow_ends: SortedMap<F, u64>,
-    /// The entries of `ends`, ordered by time.
+    /// The entries of `flow_ends`, ordered by time.
     flows_by_end: BTreeSet<(u64, F)>,
     /// The current virtual time.
     virtual_time: u64,
@@ -83,16 +82,21 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.push_as(flow, bytes, item, may_be_quiet)
     }
 
-    /// Like [`FairQueue::push`]. Pass `false` for `may_be_quiet` if the flow is known to have a backlog outside this queue,
-    /// because it can look quiet on a long link.
+    /// Like [`FairQueue::push`], but treats the flow as quiet only if `may_be_quiet`.
+    ///
+    /// Pass `false` for a flow with a backlog outside this queue. A long round trip spaces its items out, so it can look quiet.
     pub(crate) fn push_as(&mut self, flow: F, bytes: usize, item: T, may_be_quiet: bool) -> QueueKey {
         self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
         let is_quiet =
             may_be_quiet && start <= self.virtual_time + QUIET_BYTES && !self.item_counts.contains_key(&flow);
-        let departure_time =
-            if is_quiet { end.min(start + QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR) } else { end };
+        let departure_time = if is_quiet {
+            let quiet_delay = QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR;
+            end.min(start + quiet_delay)
+        } else {
+            end
+        };
         let key = QueueKey { virtual_time: departure_time, sequence: self.sequence };
         *self.item_counts.entry(flow).or_default() += 1;
         self.item_starts.insert((start, self.sequence));
@@ -111,11 +115,13 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         if !is_wanted(&queued.item) {
             return None;
         }
-        let item_end = queued.span.end;
-        let (_, item) = self.remove_item(key)?;
-        // The virtual time never passes the start of an item that still waits.
-        let earliest_start = self.item_starts.first().map_or(item_end, |(start, _)| *start);
-        self.virtual_time = self.virtual_time.max(item_end.min(earliest_start));
+        let Queued { span, item, .. } = self.remove_item(key)?;
+        // The virtual time advances to the end of the item, but never past the start of an item that still waits.
+        let reached_time = match self.item_starts.first() {
+            Some(&(earliest_start, _)) => span.end.min(earliest_start),
+            None => span.end,
+        };
+        self.virtual_time = self.virtual_time.max(reached_time);
         // Forget flows whose end has passed. Each item adds at most one flow, so forgetting two per item keeps up.
         for _ in 0..2 {
             if let Some(&(end, flow)) = self.flows_by_end.first()
@@ -128,10 +134,10 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         Some(item)
     }
 
-    /// Takes an item before its turn. If its flow has no other item, the bytes that the flow has used are forgotten.
+    /// Takes an item from any place in the queue. If its flow has no other item, the bytes that the flow has used are forgotten.
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn remove(&mut self, key: QueueKey) -> Option<T> {
-        let (flow, item) = self.remove_item(key)?;
+        let Queued { flow, item, .. } = self.remove_item(key)?;
         if !self.item_counts.contains_key(&flow)
             && let Some(end) = self.flow_ends.remove(&flow)
         {
@@ -145,14 +151,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.items.get_mut(&key).map(|queued| &mut queued.item)
     }
 
-    fn remove_item(&mut self, key: QueueKey) -> Option<(F, T)> {
-        let Queued { flow, span, item } = self.items.remove(&key)?;
-        self.item_starts.remove(&(span.start, key.sequence));
-        let item_count = self.item_counts.remove(&flow).unwrap_or_default();
-        if item_count > 1 {
-            self.item_counts.insert(flow, item_count - 1);
+    fn remove_item(&mut self, key: QueueKey) -> Option<Queued<F, T>> {
+        let queued = self.items.remove(&key)?;
+        self.item_starts.remove(&(queued.span.start, key.sequence));
+        // Decrement the flow's count. A count of zero is not stored.
+        if let Some(item_count) = self.item_counts.remove(&queued.flow)
+            && item_count > 1
+        {
+            self.item_counts.insert(queued.flow, item_count - 1);
         }
-        Some((flow, item))
+        Some(queued)
     }
 
     /// Counts bytes that a flow has used beyond those of its items. Nothing is counted while the queue is empty.
@@ -176,9 +184,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
 
     /// Postpones the virtual end time of a flow by `bytes`, and returns the new end.
     fn advance_flow_end(&mut self, flow: F, bytes: u64) -> u64 {
-        let previous_end = self.flow_ends.get(&flow).copied().unwrap_or_default();
-        let end = previous_end.max(self.virtual_time).saturating_add(bytes);
-        self.flows_by_end.remove(&(previous_end, flow));
+        let mut start = self.virtual_time;
+        if let Some(&previous_end) = self.flow_ends.get(&flow) {
+            self.flows_by_end.remove(&(previous_end, flow));
+            start = start.max(previous_end);
+        }
+        let end = start.saturating_add(bytes);
         self.flows_by_end.insert((end, flow));
         self.flow_ends.insert(flow, end);
         end

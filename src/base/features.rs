@@ -1,7 +1,7 @@
 //! The feature levels, and the behaviors that each one turns on.
 //!
 //! Each behavior has a constant of its own, which is the lowest level that has it. The code for lower levels stays, because old
-//! logs must replay as they were executed. The public constants are released under the modules of their subjects.
+//! logs must replay as they were executed. Each public constant is re-exported by the module that implements it.
 
 /// Feature level of empty metadata, before any command has raised it.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
@@ -25,15 +25,15 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// | | | A repeated `join` can correct the address or `--replace`, and a replacement stays pending for as long as the old member is missing. |
 /// | | | Clients can be restricted and revoked, sessions have owners, and state machines learn the caller of a command. The leader checks the proof of a join token, so `join` must be of 0.1.3 or later, too. |
 /// | 6 | 0.1.4 | The hash by which nodes compare their states names its encoding. |
-/// | | | The cluster has a lineage. |
+/// | | | The cluster has a lineage: an ID and a generation, which changes with each recovery or restore. |
 /// | | | A producer's batch fences its earlier ones, and deduplication survives a deletion. |
-/// | | | A copy of a database's rows names their version. |
+/// | | | A copy of a database's rows includes the version of the state machine that wrote them. |
 /// | | | A suspended member keeps its role as a voter or a standby. |
 /// | | | Grants can be exact, and can be changed one by one. Operators can end sessions, and restricted clients have a quota of them. |
-/// | 7 | 0.1.5 | The hash of a state tells different content from a different order. |
+/// | 7 | 0.1.5 | The hash of a state distinguishes different content from the same content in a different order. |
 /// | | | A topic's replication factor can change, and a topic can be created while a minority of its nodes is inactive. |
 /// | | | A new cluster records the size of its hash ring. |
-/// | | | A client can be granted producing alone. |
+/// | | | A grant can allow a client only to produce. |
 ///
 /// A cluster lacks the features of the levels above its own. It also differs from the manual in the following ways.
 ///
@@ -41,9 +41,9 @@ pub const FEATURE_LEVEL_FIRST: u16 = 1;
 ///
 /// - A diverged node becomes unready only if the results of its commands differ. If only its state does, it raises the
 ///   alarm.
-/// - The members remember only in memory that a later generation has run beside them. If all of them restart, a recovered copy
-///   of a member that is down halts them.
-/// - Only QUIC names the lineage of a sender. With a custom driver, a node can take the messages of a test system for those of
+/// - The members remember only in memory that a later generation of the cluster has run at the same time. If all of them
+///   restart, a recovered copy of a member that is down halts them.
+/// - Only QUIC names the lineage of a sender. With a custom driver, a node can mistake the messages of a test system for those of
 ///   the member with its ID.
 /// - A topic keeps its replication factor, and is created only on active nodes.
 /// - A node of an earlier release reports no sizes, so a move from or to it can start although the target has no room.
@@ -105,7 +105,7 @@ pub(crate) const BATCHED_FORWARDS: u16 = 2;
 pub const LEASES: u16 = 3;
 /// Lowest feature level at which the key-value store supports transactions.
 pub const TRANSACTIONS: u16 = 3;
-/// All voters keep the promises that a leader's lease relies on.
+/// All voters uphold the leader's lease, so the leader can answer queries under it.
 pub(crate) const LEASE_READS: u16 = 3;
 /// Any client may raise the cluster to this level. Higher levels need an operator.
 pub(crate) const RAISED_BY_CLIENTS: u16 = 3;
@@ -131,23 +131,23 @@ pub(crate) const EARLY_RENEWALS: u16 = 4;
 
 /// Lowest feature level at which a state machine has timers, and large states are compared.
 pub const TIMERS: u16 = 5;
-/// Lowest feature level at which the store records the indexes of keys even before its first transaction.
+/// Lowest feature level at which the store records when each key was created and modified, even before its first transaction.
 ///
 /// From this level on, a system key also stays attached to its session when it is overwritten.
 pub const INDEXES: u16 = 5;
 /// Lowest feature level with permissions and revocations, and at which a state machine learns the caller of a command.
 pub const ACCESS_CONTROL: u16 = 5;
-/// Lowest feature level with exchanges and opaque batches.
+/// Lowest feature level with exchanges, which are requests for many partitions at once, and with opaque batches.
 pub const EXCHANGES: u16 = 5;
 /// All nodes hash their states at the same entry, however large they are.
 pub(crate) const AUDITS: u16 = 5;
-/// The leader appends the cluster time for the queries of its followers.
+/// The leader appends the cluster time to the log, so that queries on its followers can read it.
 pub(crate) const SHARED_TIME: u16 = 5;
 /// A system key stays attached to its session when it is overwritten.
 pub(crate) const LASTING_ATTACHMENTS: u16 = 5;
 /// The nesting of a typed command is limited.
 pub(crate) const DEPTH_LIMIT: u16 = 5;
-/// An admission can be corrected and prolonged.
+/// The admission of a joining node can be corrected, and its expiry postponed.
 pub(crate) const ADMISSION_UPDATES: u16 = 5;
 /// The cluster has an ID.
 pub(crate) const CLUSTER_ID: u16 = 5;
@@ -158,22 +158,22 @@ pub(crate) const PIPELINED_FETCHES: u16 = 5;
 
 /// Lowest feature level with exact grants, changes of single grants, quotas of sessions, and sessions that operators end.
 pub const ACCESS_CHANGES: u16 = 6;
-/// Lowest feature level at which a batch fences the earlier ones of its producer, and exchanges have the requests that follow
-/// `Question::Delete`.
+/// Lowest feature level at which a batch fences the earlier ones of its producer, and exchanges have the variants of `Question`
+/// that follow `Delete`.
 pub const FENCING: u16 = 6;
 /// A replica remembers the producers of deleted batches.
 pub(crate) const TOMBSTONES: u16 = 6;
-/// The cluster has a lineage.
+/// The cluster has a lineage, which distinguishes it from its own recoveries and restores.
 pub(crate) const LINEAGE: u16 = 6;
 /// A restricted client has a quota of sessions.
 pub(crate) const SESSION_QUOTAS: u16 = 6;
 /// A session without an owner gets one at its next renewal.
 pub(crate) const SESSION_ADOPTION: u16 = 6;
-/// A scan in a transaction undoes the retained changes of a partly compacted log entry.
+/// A transaction that scans at a past index also undoes the changes that the history retains of a partly compacted log entry.
 pub(crate) const EXACT_SCANS: u16 = 6;
 /// All nodes understand a request for a state transfer that names a `CopyMethod`.
 pub(crate) const COPY_METHODS: u16 = 6;
-/// A suspended member stays in the directory.
+/// A suspended member stays in the directory of members.
 pub(crate) const SUSPENDED_IN_DIRECTORY: u16 = 6;
 /// The hash of a state names its encoding.
 pub(crate) const HASH_ENCODING: u16 = 6;
@@ -182,9 +182,9 @@ pub(crate) const HASH_ENCODING: u16 = 6;
 
 /// The hash of a state has a part that ignores order.
 pub(crate) const CONTENT_HASH: u16 = 7;
-/// A client can be granted producing alone.
+/// A grant can allow a client only to produce.
 pub(crate) const PRODUCE_GRANTS: u16 = 7;
-/// The log records the generations that have run beside the cluster.
+/// The log records which later generations of the cluster, such as test copies, have run at the same time as its members.
 pub(crate) const COPIES_RECORDED: u16 = 7;
 /// An encoded message can name the lineage of its sender.
 pub(crate) const MESSAGE_LINEAGE: u16 = 7;
@@ -196,5 +196,5 @@ pub(crate) const INACTIVE_REPLICAS: u16 = 7;
 pub(crate) const DRAIN_BLOCKS_REPLICAS: u16 = 7;
 /// A node reports the sizes of its disk and its replicas to the controller.
 pub(crate) const DISK_REPORTS: u16 = 7;
-/// A cluster can choose the number of virtual nodes on its ring, which is then final.
+/// A cluster can choose the number of virtual nodes on its hash ring, which is then final.
 pub(crate) const SIZED_RINGS: u16 = 7;

@@ -10,9 +10,9 @@
 //!
 //! Each sender keeps one [`Window`] for each peer, which all partitions share. It allows as many bytes in flight as the peer has
 //! acknowledged in the last *period*. While the link has spare capacity, the window doubles with each round trip. On a saturated
-//! link, the data in flight takes one period. That is a second between nodes, whose acknowledgements wait for a disk. A client
-//! uses its shortest round trip plus 350 ms, which bounds the delay of a quiet partition. What does not fit into the window waits in
-//! a [fair queue](super::fair).
+//! link, the data in flight takes one period. Between nodes, whose acknowledgements wait for a disk, the period is one
+//! second. A client uses its shortest round trip plus 350 ms, which bounds the delay of a partition with little traffic. Data that
+//! does not fit into the window waits in a [fair queue](super::fair).
 //!
 //! No timer ever repeats data. A client sends it again only after it has lost its connection or the leader. Nodes may drop
 //! messages, so a node that gets no answer sends a small *probe* behind the data. The echo of the probe shows whether the data
@@ -26,17 +26,18 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::base::knobs::Knob;
+use crate::base::primitives::{saturating_u64, to_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Size of the window of a new or idle peer, in bytes. It takes a second at 2 Mbit/s.
 const BYTES_MIN: usize = 256 * 1024;
 /// Maximum size of a window in bytes. It fills a link of 200 Mbit/s with a round trip of 250 ms.
 pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Number of chunks in a window. The link stays busy with the others while one is acknowledged.
+/// Number of messages (*chunks*) that fill a window. While one is being acknowledged, the others keep the link busy.
 pub(crate) const CHUNKS_PER_WINDOW: usize = 8;
 /// Longest time over which acknowledgements are counted.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
-/// Time that a period has beyond a known round trip. It exceeds the queue that a competing flow usually builds.
+/// Time by which a period exceeds a measured round trip. It is longer than the delay that a competing flow usually causes.
 const QUEUEING_DELAY: Duration = Duration::from_millis(350);
 
 /// The number of bytes that may be in flight to or from one peer.
@@ -46,28 +47,27 @@ pub(crate) struct Window {
     period_start: Instant,
     /// Bytes acknowledged in the current period.
     current_bytes: usize,
-    /// Bytes acknowledged per period before that.
+    /// Bytes acknowledged in the previous period, scaled down if that period was closed late.
     previous_bytes: usize,
     /// Shortest round trip, if the sender measures it.
     round_trip: Option<Duration>,
 }
 
 impl Window {
-    /// Counts bytes that have arrived.
+    /// Counts bytes that the receiver has acknowledged.
     pub(crate) fn acknowledge(&mut self, now: Instant, bytes: usize) {
         let elapsed = now.saturating_since(self.period_start);
-        let period =
-            self.round_trip.map_or(PERIOD_MAX, |round_trip| PERIOD_MAX.min(round_trip + QUEUEING_DELAY));
+        let period = match self.round_trip {
+            Some(round_trip) => (round_trip + QUEUEING_DELAY).min(PERIOD_MAX),
+            None => PERIOD_MAX,
+        };
         if elapsed >= period {
             // More than one period may have passed, so scale the count down to one.
             let bytes_per_period =
-                u128::try_from(self.current_bytes).unwrap_or(0) * period.as_millis() / elapsed.as_millis();
-            *self = Window {
-                period_start: now,
-                current_bytes: 0,
-                previous_bytes: usize::try_from(bytes_per_period).unwrap_or(usize::MAX),
-                ..*self
-            };
+                u128::from(to_u64(self.current_bytes)) * period.as_millis() / elapsed.as_millis();
+            self.previous_bytes = to_usize(saturating_u64(bytes_per_period));
+            self.current_bytes = 0;
+            self.period_start = now;
         }
         self.current_bytes = self.current_bytes.saturating_add(bytes);
     }
@@ -75,10 +75,12 @@ impl Window {
     /// Records the time from a request to its reply.
     #[cfg(any(test, feature = "quic-base"))]
     pub(crate) fn record_round_trip(&mut self, sample: Duration) {
-        self.round_trip = Some(self.round_trip.map_or(sample, |shortest| shortest.min(sample)));
+        if self.round_trip.is_none_or(|shortest| sample < shortest) {
+            self.round_trip = Some(sample);
+        }
     }
 
-    /// Returns the shortest round trip, or zero.
+    /// Returns the shortest round trip, or zero if none was measured.
     #[cfg(feature = "quic-base")]
     pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip.unwrap_or_default()
@@ -86,6 +88,8 @@ impl Window {
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
+        // Each acknowledged byte widens the window at once, as in slow start. When a new period begins, the count of the
+        // previous one keeps the window open.
         let window_bytes = self.current_bytes.saturating_add(BYTES_MIN).max(self.previous_bytes);
         Knob::WindowBytes.or(window_bytes.min(BYTES_MAX))
     }

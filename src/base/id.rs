@@ -115,7 +115,9 @@ u64_newtype! {
     ProducerId
 }
 u64_newtype! {
-    /// Random ID of a cluster. It gets one at feature level 6, or at level 5 with partitioning. Only an independent restore changes it.
+    /// Random ID of a cluster. Only the flag `--independent` of a recovery or a restore changes it.
+    ///
+    /// A cluster gets its ID at feature level 6, or at level 5 if it uses partitioning.
     ClusterId
 }
 u64_newtype! {
@@ -157,8 +159,8 @@ impl Offset {
 u64_newtype! {
     /// Random ID of a node's disk, by which the cluster detects a member that has lost its data.
     ///
-    /// A node generates and stores it before it joins. It is unrelated to join tokens and fencing tokens. Founding
-    /// nodes have the value 0, because their bootstrap pledge identifies their disk.
+    /// A node generates and stores it before it joins. It is unrelated to join tokens and fencing tokens. The initial
+    /// voters have the value 0, because what they have persisted during the bootstrap already identifies their disks.
     Token
 }
 
@@ -172,10 +174,10 @@ pub struct PartitionId {
 }
 
 impl PartitionId {
-    /// Bit of the number that sets tombstone logs apart. No topic has that many partitions.
+    /// Bit of `number` that marks the ID of a tombstone log. No topic has enough partitions to reach it.
     const TOMBSTONE_LOG_BIT: u32 = 1 << 31;
 
-    /// Returns the ID under which a store keeps the tombstone log of this partition.
+    /// Returns the ID under which a store keeps the [tombstone log](crate::partition::log#tombstones) of this partition.
     pub(crate) fn tombstones(self) -> PartitionId {
         PartitionId { number: self.number | PartitionId::TOMBSTONE_LOG_BIT, ..self }
     }
@@ -240,6 +242,7 @@ impl PeerName {
     /// Returns the host, without the port and without the brackets of an IPv6 address.
     #[must_use]
     pub fn host(&self) -> &str {
+        // Parsing has validated that there is a port, so the fallback is never used.
         let host = self.0.rsplit_once(':').map_or(self.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }

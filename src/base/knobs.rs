@@ -4,12 +4,12 @@
 //! would never run. Each use of such a constant therefore passes through a [`Knob`], as in FoundationDB.
 //!
 //! Knobs exist only with the Cargo feature `knobs`, which `rivven-sim` enables. Without it, every limit is its constant.
-//! Many limits affect the replicated state, so all nodes of a cluster must have the same values. The values belong to a
-//! thread, on which the simulator runs a whole cluster.
+//! Many limits affect the replicated state, so all nodes of a cluster must have the same values. The values are
+//! thread-local, and the simulator runs a whole cluster on one thread.
 
 use serde::{Deserialize, Serialize};
 
-/// An internal limit that the simulator can lower.
+/// An internal limit that the simulator can lower. Each variant says what its limit counts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -60,17 +60,17 @@ pub enum Knob {
     GroupPositions,
     /// Milliseconds for which a member must be silent before a joining node replaces it.
     ReplacementMillis,
-    /// Bytes of calls in one transaction of a state on disk.
+    /// Bytes of state machine calls that a disk-backed state machine groups into one database transaction.
     BatchBytes,
-    /// Bytes that are committed to a state on disk between two syncs.
+    /// Bytes that a disk-backed state machine commits between two syncs.
     UnsyncedBytes,
     /// Bytes in flight between a node and a follower or a client.
     WindowBytes,
-    /// Questions in one exchange between a client and a node, and answers in its reply.
+    /// Partition requests that a client sends to a node in one exchange, and answers in its reply.
     ExchangeQuestions,
-    /// Bytes of records that the consumers of a manager hold for the application.
+    /// Bytes of records that the consumers of a `PartitionManager` buffer for the application.
     ReadAheadBytes,
-    /// Bytes of calls that any reader of a state on disk may retain.
+    /// Bytes of state machine calls that any reader of a disk-backed state machine may keep in memory.
     ReaderBytes,
 }
 
@@ -80,7 +80,9 @@ impl Knob {
     #[must_use]
     pub fn or(self, constant: usize) -> usize {
         #[cfg(feature = "knobs")]
-        let constant = lowered::value_of(self).map_or(constant, |value| value.min(constant));
+        if let Some(lowered_value) = lowered::value_of(self) {
+            return lowered_value.min(constant);
+        }
         constant
     }
 }
@@ -103,7 +105,7 @@ mod lowered {
         static ACTIVE_KNOBS: RefCell<Knobs> = const { RefCell::new(Knobs([None; KNOBS_MAX])) };
     }
 
-    /// The values of all knobs. The default lowers no limit.
+    /// The lowered knobs, each with its value. The default lowers no limit.
     #[derive(Clone, Copy, Debug, Default)]
     pub struct Knobs([Option<(Knob, NonZeroU16)>; KNOBS_MAX]);
 
@@ -112,15 +114,18 @@ mod lowered {
     pub struct Scope(
         /// The values to restore.
         Knobs,
-        /// Keeps the scope on its thread.
+        /// Makes the scope `!Send`, because it must be dropped on the same thread.
         PhantomData<*const ()>,
     );
 
+    /// Returns the value of a knob on this thread, if it is lowered.
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
-        let lowered_knob = ACTIVE_KNOBS.with_borrow(|current| {
-            current.0.iter().map_while(|slot| *slot).find(|(candidate, _)| *candidate == knob)
-        });
-        lowered_knob.map(|(_, value)| value.get().into())
+        ACTIVE_KNOBS.with_borrow(|Knobs(slots)| {
+            // The used slots come first.
+            let mut lowered_knobs = slots.iter().map_while(|slot| *slot);
+            let (_, value) = lowered_knobs.find(|(candidate, _)| *candidate == knob)?;
+            Some(value.get().into())
+        })
     }
 
     impl Knobs {
@@ -132,11 +137,11 @@ mod lowered {
 
     impl FromIterator<(Knob, NonZeroU16)> for Knobs {
         fn from_iter<I: IntoIterator<Item = (Knob, NonZeroU16)>>(values: I) -> Knobs {
-            let mut knobs = Knobs::default();
-            for (slot, value) in knobs.0.iter_mut().zip(values) {
-                *slot = Some(value);
+            let mut slots = [None; KNOBS_MAX];
+            for (slot, knob_and_value) in slots.iter_mut().zip(values) {
+                *slot = Some(knob_and_value);
             }
-            knobs
+            Knobs(slots)
         }
     }
 

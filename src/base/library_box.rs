@@ -1,7 +1,8 @@
 //! A box whose content is dropped by code in this library.
 //!
-//! An optimized crate compiles the drop glue of all that it owns, once for each of its codegen units. For the largest
-//! protocols in a node, that is more code than a custom driver has of its own.
+//! In an optimized build, a crate compiles the drop glue of every type that it drops, once for each of its codegen units. For a
+//! user's crate that owns a node, the glue of the largest protocols can exceed the code of its own driver. [`LibraryBox`] hides
+//! that glue behind a function pointer, so that only this library compiles it.
 
 use core::fmt;
 use core::mem::ManuallyDrop;
@@ -11,9 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Behaves like `Box<T>`.
 pub(crate) struct LibraryBox<T> {
-    /// `None` only after the drop.
+    /// `None` only after the drop. Because of `ManuallyDrop`, the drop glue of this struct does not mention `T`.
     value: ManuallyDrop<Option<Box<T>>>,
-    /// Drops the value. The pointer makes the crate that creates the box compile the drop glue, instead of its owner's.
+    /// Drops the value. It is compiled by the crate that creates the box, and not by the crate that drops it.
     drop_value: fn(&mut Option<Box<T>>),
 }
 

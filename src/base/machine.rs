@@ -17,7 +17,8 @@
 //!
 //! 1. A protocol is deterministic: the same seed and inputs produce the same outputs, in any process and on any
 //!    platform.
-//! 2. The driver never passes an earlier `now` than before. All protocols except `Group` assert this.
+//! 2. The driver never passes an earlier `now` than before. All protocols assert this, except the consumer group
+//!    (`Group`).
 //! 3. Draining, which means calling `poll` until it returns `None`, terminates: the number of outputs after one input
 //!    has a documented bound.
 //! 4. After `handle_timeout(now)` and a drain, `deadline()` is `None` or later than `now`. The only exception is a node

@@ -8,10 +8,10 @@
 //!
 //! # The idea
 //!
-//! Each field with user data is marked at its declaration with serde's `serialize_with`. The function named there
-//! identifies the envelope around the data. Inside [`disguised`], the given [`Disguise`] replaces the field as it is
-//! serialized. Everywhere else, the field is serialized exactly as if it were not marked. The code that understands the
-//! envelopes is in [`crate::flight`], because it depends on the types that use this module.
+//! Each field with user data is marked at its declaration with serde's `serialize_with`. The attribute names
+//! the function of this module that matches the field's format, such as `entry` or `records`. During a call of [`disguised`],
+//! that function passes the field through a redactor, the [`Disguise`]. Otherwise, the field is serialized exactly as if it
+//! were not marked. The redactors are in [`crate::flight`], because they depend on the types that use this module.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ impl AsRef<[u8]> for Cover {
     }
 }
 
-/// Redacts user data during serialization.
+/// A redactor, which replaces user data during serialization. It has a method for each format that contains such data.
 pub trait Disguise: Send + Sync {
-    /// Replaces a command, a query, or the result of either.
+    /// Replaces user data without an envelope: a command, a query, or the result of either.
     fn plain(&self, bytes: &[u8]) -> Cover;
     /// Replaces the content of a log entry: a command in the envelope of its session.
     fn entry(&self, bytes: &[u8]) -> Cover;
@@ -47,11 +47,11 @@ pub trait Disguise: Send + Sync {
     fn records(&self, bytes: &[u8]) -> Cover;
     /// Replaces a snapshot: sessions, metadata, and the state of the state machine.
     fn snapshot(&self, bytes: &[u8]) -> Cover;
-    /// Replaces a part of a snapshot, which may begin anywhere in it.
+    /// Replaces a part of a snapshot in transfer. The part may begin at any offset.
     fn part(&self, bytes: &[u8]) -> Cover;
     /// Replaces the checksum of a snapshot that is transferred in parts.
     fn checksum(&self, checksum: u64) -> u64;
-    /// Replaces a message of a state machine, such as an error, which may quote user data.
+    /// Returns the placeholder for a message of a state machine, such as an error, which may quote user data.
     fn text(&self) -> &'static str {
         "its words are left out"
     }
@@ -63,16 +63,19 @@ thread_local! {
 
 /// Runs `work`, with `disguise` replacing every payload that it serializes on this thread.
 pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
-    struct RestoreOnDrop(Option<Arc<dyn Disguise>>);
+    struct RestoreOnDrop {
+        previous: Option<Arc<dyn Disguise>>,
+    }
     impl Drop for RestoreOnDrop {
         fn drop(&mut self) {
-            ACTIVE_DISGUISE.set(self.0.take());
+            ACTIVE_DISGUISE.set(self.previous.take());
         }
     }
-    let _restore = RestoreOnDrop(ACTIVE_DISGUISE.replace(Some(disguise)));
+    let _restore = RestoreOnDrop { previous: ACTIVE_DISGUISE.replace(Some(disguise)) };
     work()
 }
 
+/// Serializes `bytes`, or the result of `redact` while a disguise is active.
 fn serialize_redacted<S: Serializer>(
     bytes: &[u8],
     serializer: S,
@@ -80,54 +83,58 @@ fn serialize_redacted<S: Serializer>(
 ) -> Result<S::Ok, S::Error> {
     ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
         None => serializer.serialize_bytes(bytes),
-        Some(active_disguise) => serializer.serialize_bytes(redact(&**active_disguise, bytes).as_ref()),
+        Some(disguise) => serializer.serialize_bytes(redact(disguise.as_ref(), bytes).as_ref()),
     })
 }
 
-/// Writes a command, a query, or the answer to one.
+/// Serializes a command, a query, or the result of either.
 pub(crate) fn plain<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.plain(bytes))
 }
 
-/// Writes the content of a log entry.
+/// Serializes the content of a log entry.
 pub(crate) fn entry<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.entry(bytes))
 }
 
-/// Writes packed records.
+/// Serializes packed records.
 pub(crate) fn records<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.records(bytes))
 }
 
-/// Writes a snapshot.
+/// Serializes a snapshot.
 pub(crate) fn snapshot<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.snapshot(bytes))
 }
 
-/// Writes a part of a snapshot.
+/// Serializes a part of a snapshot.
 pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
     serialize_redacted(bytes.as_ref(), serializer, |disguise, bytes| disguise.part(bytes))
 }
 
-/// Writes the checksum of a snapshot.
+/// Serializes the checksum of a snapshot.
 pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_disguise| {
-        active_disguise.as_ref().map_or(*checksum, |active_disguise| active_disguise.checksum(*checksum))
+    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+        None => *checksum,
+        Some(disguise) => disguise.checksum(*checksum),
     });
     redacted_checksum.serialize(serializer)
 }
 
 /// Returns a message of a state machine, or its replacement while a disguise is active.
 pub(crate) fn redacted_text(text: &str) -> &str {
-    ACTIVE_DISGUISE.with_borrow(|disguise| disguise.as_ref().map_or(text, |disguise| disguise.text()))
+    ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+        None => text,
+        Some(disguise) => disguise.text(),
+    })
 }
 
-/// Writes a message of a state machine.
+/// Serializes a message of a state machine.
 pub(crate) fn text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(redacted_text(text))
 }
 
-/// Writes a result whose error is a message of a state machine.
+/// Serializes a result whose error is a message of a state machine.
 pub(crate) fn result<S: Serializer>(result: &Result<(), String>, serializer: S) -> Result<S::Ok, S::Error> {
     result.as_ref().map_err(|text| redacted_text(text)).serialize(serializer)
 }

@@ -26,7 +26,7 @@ pub fn redact(text: &str) -> String {
     }
 }
 
-/// Returns the path that an error may quote.
+/// Like [`redact`], for a path. A path without a secret is returned unchanged, even if it is not UTF-8.
 #[cfg(feature = "storage")]
 pub(crate) fn redact_path(path: &Path) -> PathBuf {
     let text = path.to_string_lossy();
@@ -40,6 +40,7 @@ pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
     for marker in PEM_MARKERS {
         suspicious_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
     }
+    // End of the last word that looked like a line of a key.
     let mut key_line_end = None;
     for word_range in base64_words(text) {
         let word_text = &text[word_range.clone()];
@@ -48,31 +49,31 @@ pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
             key_line_end = Some(word_range.end);
             suspicious_ranges.push(word_range);
         } else if follows_key_line && !word_text.bytes().all(|byte| byte.is_ascii_lowercase()) {
-            // The last line of a key can be too short to be recognized by itself.
+            // The last line of a key can be too short to be recognized by itself. A lowercase word is more likely prose.
             suspicious_ranges.push(word_range);
         }
     }
     let binary_characters = text.match_indices(is_binary);
     if binary_characters.clone().count() >= BINARY_CHARACTERS_MIN {
-        suspicious_ranges.extend(binary_characters.map(|(start, found)| start..start + found.len()));
+        suspicious_ranges.extend(binary_characters.map(|(start, character)| start..start + character.len()));
     }
-    let start = suspicious_ranges.iter().map(|found| found.start).min()?;
-    let end = suspicious_ranges.iter().map(|found| found.end).max()?;
+    let start = suspicious_ranges.iter().map(|range| range.start).min()?;
+    let end = suspicious_ranges.iter().map(|range| range.end).max()?;
     Some(start..end)
 }
 
-/// Returns whether a character occurs in base64, including its variant and its escapes for URLs.
+/// Returns whether a character occurs in base64, base64url, or the percent-encoding of either.
 pub(crate) fn is_base64(character: char) -> bool {
     character.is_ascii_alphanumeric() || "+/=-_%".contains(character)
 }
 
-/// Returns whether a character stands for a byte that text does not contain.
+/// Returns whether a character indicates binary data: it is a control character, or has replaced invalid UTF-8.
 pub(crate) fn is_binary(character: char) -> bool {
     character == char::REPLACEMENT_CHARACTER
         || (character.is_ascii_control() && !character.is_ascii_whitespace())
 }
 
-/// Returns the positions of the runs of base64 characters.
+/// Returns the byte ranges of the *words* in `text`, which are its runs of base64 characters.
 fn base64_words(text: &str) -> Vec<Range<usize>> {
     let mut words: Vec<Range<usize>> = Vec::new();
     for (position, _) in text.match_indices(is_base64) {
@@ -86,7 +87,9 @@ fn base64_words(text: &str) -> Vec<Range<usize>> {
 
 /// Returns whether `gap` can be what is left of a line break after it was escaped, quoted or indented.
 fn is_line_break(gap: &str) -> bool {
-    gap.chars().all(|character| character.is_whitespace() || "\\rn\"',".contains(character))
+    // The characters of the escapes `\r` and `\n`, and the quotes and commas of a list of lines.
+    let separators = "\\rn\"',";
+    gap.chars().all(|character| character.is_whitespace() || separators.contains(character))
 }
 
 fn looks_like_key(word: &str) -> bool {
@@ -98,26 +101,33 @@ fn looks_like_key(word: &str) -> bool {
         || word.as_bytes().windows(HEXADECIMAL_KEY_LENGTH_MIN).any(is_hexadecimal)
 }
 
-/// Returns whether both cases and digits alternate as they do in base64, and far more often than in a path or a name.
+/// Returns whether upper case, lower case and digits alternate as in base64, which is far more often than in a path or a name.
 fn looks_random(window: &[u8]) -> bool {
-    let is_class_change = |pair: &&[u8]| {
-        let has_same_class = pair[0].is_ascii_uppercase() == pair[1].is_ascii_uppercase()
-            && pair[0].is_ascii_lowercase() == pair[1].is_ascii_lowercase();
-        pair.iter().all(u8::is_ascii_alphanumeric) && !has_same_class
-    };
-    let count_of_case = |is_of_case: fn(&u8) -> bool| window.iter().filter(|byte| is_of_case(byte)).count();
-    window.windows(2).filter(is_class_change).count() >= CLASS_CHANGES_MIN
-        && count_of_case(u8::is_ascii_uppercase) >= LETTERS_PER_CASE_MIN
-        && count_of_case(u8::is_ascii_lowercase) >= LETTERS_PER_CASE_MIN
+    let class_change_count = window.windows(2).filter(|pair| is_class_change(pair[0], pair[1])).count();
+    let uppercase_count = window.iter().filter(|byte| byte.is_ascii_uppercase()).count();
+    let lowercase_count = window.iter().filter(|byte| byte.is_ascii_lowercase()).count();
+    class_change_count >= CLASS_CHANGES_MIN
+        && uppercase_count >= LETTERS_PER_CASE_MIN
+        && lowercase_count >= LETTERS_PER_CASE_MIN
+}
+
+/// Returns whether two characters are in different ones of the classes upper case, lower case and digit.
+fn is_class_change(left: u8, right: u8) -> bool {
+    let has_same_class = (left.is_ascii_uppercase() && right.is_ascii_uppercase())
+        || (left.is_ascii_lowercase() && right.is_ascii_lowercase())
+        || (left.is_ascii_digit() && right.is_ascii_digit());
+    left.is_ascii_alphanumeric() && right.is_ascii_alphanumeric() && !has_same_class
 }
 
 fn redact_tokens(text: &str) -> String {
     let mut parts = text.split(TOKEN_PREFIX);
+    // Each part but the first follows a prefix, and so may begin with the body of a token.
     let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let rest =
             part.trim_start_matches(|character: char| character.is_ascii_alphanumeric() || character == '-');
-        if part.len() - rest.len() > NON_TOKEN_LENGTH_MAX {
+        let body_length = part.len() - rest.len();
+        if body_length > NON_TOKEN_LENGTH_MAX {
             redacted.extend(["<token>", rest]);
         } else {
             redacted.extend([TOKEN_PREFIX, part]);
@@ -144,7 +154,7 @@ const HEXADECIMAL_KEY_LENGTH_MIN: usize = 96;
 /// Number of binary characters from which a text counts as DER. The header of a key alone has more.
 const BINARY_CHARACTERS_MIN: usize = 5;
 const TOKEN_PREFIX: &str = "rivven1-";
-/// Length after the prefix. A name such as `rivven1-a` is far shorter than a token.
+/// Length after the prefix up to which a word counts as a name, such as `rivven1-a`. A token is longer.
 const NON_TOKEN_LENGTH_MAX: usize = 40;
 
 #[cfg(test)]

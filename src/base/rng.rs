@@ -45,9 +45,10 @@ impl Seed {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[repr(C)]
 pub struct Stream {
-    /// Bytes that determine the first decisions, if there are any. The field is next to the position of the generator,
-    /// since each draw reads both.
+    /// Bytes that determine the first decisions, if there are any. Each draw reads this field and the position of the
+    /// generator, so `repr(C)` keeps them next to each other in memory.
     tape: Option<Tape>,
+    /// The generator, which decides once there is no tape left.
     seeded: ChaCha8Rng,
 }
 
@@ -90,7 +91,9 @@ impl Stream {
     ///     while choices.tape_left() > 0 {
     ///         if in_flight.is_empty() || choices.chance(1, 4) {
     ///             now = now + Duration::from_millis(choices.below(256));
-    ///             members.iter_mut().for_each(|member| member.handle_timeout(now));
+    ///             for member in &mut members {
+    ///                 member.handle_timeout(now);
+    ///             }
     ///         } else {
     ///             let (sender, mut bytes) = in_flight.remove(choices.below(in_flight.len() as u64) as usize);
     ///             if choices.chance(1, 8) {
@@ -135,6 +138,7 @@ impl Stream {
 
     /// Draws 64 random bits.
     pub fn draw(&mut self) -> u64 {
+        // The largest bound reads a full eight bytes from the tape.
         self.read_tape(u64::MAX).unwrap_or_else(|| self.seeded.next_u64())
     }
 
@@ -150,8 +154,8 @@ impl Stream {
         }
         loop {
             let (product_low, product_high) = wide_product(self.draw(), bound);
-            // A draw is rejected if `product_low` is below 2^64 mod `bound`. That remainder is less than `bound`, so the first
-            // comparison usually saves the division.
+            // A draw is rejected if `product_low` is below 2^64 mod `bound`, which the second comparison computes in 64 bits.
+            // That remainder is less than `bound`, so the first comparison usually saves the division.
             if product_low >= bound || product_low >= bound.wrapping_neg() % bound {
                 return product_high;
             }
@@ -191,9 +195,14 @@ impl Stream {
     }
 
     /// Reads the next decision among `bound` choices from the tape, unless the tape has ended.
+    ///
+    /// The bound only selects how many bytes are read. The caller reduces the result modulo `bound`.
     fn read_tape(&mut self, bound: u64) -> Option<u64> {
         let tape = self.tape.as_mut()?;
         let unread = &tape.bytes[tape.read..];
+        if unread.is_empty() {
+            return None;
+        }
         let decision_length = if bound <= 1 << 8 {
             1
         } else if bound <= 1 << 16 {
@@ -205,20 +214,22 @@ impl Stream {
         let mut decision_bytes = [0; 8];
         decision_bytes[..consumed_length].copy_from_slice(&unread[..consumed_length]);
         tape.read += consumed_length;
-        (consumed_length > 0).then(|| u64::from_le_bytes(decision_bytes))
+        Some(u64::from_le_bytes(decision_bytes))
     }
 }
 
-/// Bytes that determine decisions, and the number of bytes read.
+/// Bytes that determine decisions.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Tape {
     bytes: Box<[u8]>,
+    /// Number of bytes that were consumed.
     read: usize,
 }
 
 /// Multiplies into 128 bits, as (low, high).
 fn wide_product(a: u64, b: u64) -> (u64, u64) {
-    a.carrying_mul(b, 0)
+    let carry = 0;
+    a.carrying_mul(b, carry)
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of entries in a chunk. A longer one is split.
 const CHUNK_ENTRIES_MAX: usize = 256;
-/// Number of entries below which a chunk is merged with the one before it, if both fit into one.
+/// Number of entries below which a chunk is merged with the one before it, if together they fill at most half a chunk.
 const MERGE_THRESHOLD_ENTRIES: usize = 32;
 
 /// Chunks by their *chunk key*, which is a lower bound of the keys in the chunk.
@@ -117,7 +117,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         Some(removed)
     }
 
-    /// Iterates in key order, starting at the bound `start`.
+    /// Iterates in key order from the bound `start` to the end of the map, like `BTreeMap::range`.
     pub fn from<'a, Q: Ord + ?Sized>(
         &'a self,
         start: Bound<&'a Q>,
@@ -150,16 +150,17 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let count_up_to = |end: Bound<&Q>| {
-            let key = match end {
+        let count_up_to = |upper_bound: Bound<&Q>| {
+            let key = match upper_bound {
                 Bound::Included(key) | Bound::Excluded(key) => key,
                 Bound::Unbounded => return self.length,
             };
             let Some((last_chunk_key, chunk)) = self.chunk_of(key) else { return 0 };
             let entries_in_earlier_chunks: usize =
                 self.chunks.range::<K, _>(..last_chunk_key).map(|(_, chunk)| chunk.len()).sum();
-            entries_in_earlier_chunks + chunk.range::<Q, _>((Bound::Unbounded, end)).count()
+            entries_in_earlier_chunks + chunk.range::<Q, _>((Bound::Unbounded, upper_bound)).count()
         };
+        // A range that ends before its start is empty.
         count_up_to(end).saturating_sub(count_up_to(Bound::Excluded(start)))
     }
 
@@ -168,12 +169,13 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 
-    /// Returns the chunk in which a key is, or would be, with its lower bound. `None` only if the map is empty.
+    /// Returns the chunk in which a key is, or would be, with its chunk key. `None` only if the map is empty.
     fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &Arc<SortedMap<K, V>>)>
     where
         K: Borrow<Q>,
     {
         let floor_chunk = self.chunks.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        // A key below all chunk keys belongs to the first chunk.
         floor_chunk.or_else(|| self.chunks.first_key_value())
     }
 
@@ -184,7 +186,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         self.chunk_of(key).map(|(chunk_key, _)| chunk_key)
     }
 
-    /// Merges a short chunk with the one before it if both fit into one, and removes an empty one.
+    /// Merges a chunk into the one before it, if together they fill at most half a chunk. An empty chunk is always removed.
     fn merge_with_previous(&mut self, chunk_key: &K) {
         let chunk = &self.chunks[chunk_key];
         let previous = self.chunks.range::<K, _>(..chunk_key).next_back();
@@ -204,13 +206,13 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     }
 }
 
-/// Returns the chunk that a key belongs to, to change it.
+/// Returns the chunk that a key belongs to, after copying it if other maps share it.
 fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
     chunks: &'a mut Chunks<K, V>,
     key: &K,
 ) -> &'a mut SortedMap<K, V> {
     if chunks.first_key_value().is_none_or(|(first_chunk_key, _)| key < first_chunk_key) {
-        // The key becomes the lower bound of the first chunk, which is created if the map is empty.
+        // The map is empty, or `key` is below all chunk keys. It becomes the chunk key of the first chunk, which may be new.
         let first_chunk = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
         chunks.insert(key.clone(), first_chunk);
     }
@@ -218,7 +220,7 @@ fn chunk_for_insert<'a, K: Clone + Ord, V: Clone>(
     Arc::make_mut(chunk)
 }
 
-/// Removes the upper half of a chunk that is too long, and returns it with its lower bound.
+/// Removes the upper half of a chunk that is too long, and returns it with its chunk key.
 fn split_if_too_long<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(K, Arc<SortedMap<K, V>>)> {
     if chunk.len() <= Knob::MapChunk.or(CHUNK_ENTRIES_MAX) {
         return None;
@@ -228,8 +230,9 @@ fn split_if_too_long<K: Clone + Ord, V>(chunk: &mut SortedMap<K, V>) -> Option<(
     Some((middle_key, Arc::new(upper_half)))
 }
 
-/// Returns the chunk that may have a key, to change it, and the lower bound of the chunk. A chunk that other maps share
-/// is copied only if it has the key.
+/// Returns the chunk that may contain a key, with its chunk key, after copying it if other maps share it.
+///
+/// Returns `None` instead of copying a chunk that lacks the key.
 fn chunk_for_update<'a, K, V, Q>(
     chunks: &'a mut Chunks<K, V>,
     key: &Q,

@@ -1,40 +1,56 @@
-//! Rations the last space of a full disk among the commands that are said not to grow the state.
+//! Rations the last space of a full disk among the commands that do not claim to grow the state.
 //!
-//! `grows` can be wrong, and its default only guesses from the length. So the more of that space such commands use, the shorter
-//! they have to be. Inserts therefore stop while shorter deletions still pass, and all commands stop before the space is gone.
+//! [`StateMachine::grows`](crate::StateMachine::grows) can be wrong, and by default only guesses from the length of a command.
+//! So the less space is left, the shorter a command has to be. Inserts are therefore rejected while shorter deletions are still
+//! accepted, and all commands are rejected before the space is gone.
 
 use serde::{Deserialize, Serialize};
 
-/// The space that commands may still use, and that they have used since the disk is full, in bytes.
+/// Steps in which the command limit doubles. They are small, so that commands of similar lengths stop one after the other.
+const STEPS_PER_DOUBLING: u64 = 8;
+/// Steps from a limit of 1 byte to 1 KiB, and again from 1 KiB to 1 MiB.
+const STEPS_PER_RANGE: u64 = 10 * STEPS_PER_DOUBLING;
+/// Share of the budget, in permille, over which the limit rises from 1 byte to 1 KiB.
+const LOWER_RANGE_PERMILLE: u64 = 800;
+/// The remaining share, over which the limit rises from 1 KiB to 1 MiB.
+const UPPER_RANGE_PERMILLE: u64 = 1000 - LOWER_RANGE_PERMILLE;
+
+/// The space that commands may use on a full disk.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct SpaceBudget {
+    /// Bytes that commands may still use.
     pub(crate) left: u64,
+    /// Bytes that commands have used since the disk became full.
     pub(crate) used: u64,
 }
 
 impl SpaceBudget {
-    /// Returns the length of the longest command that is accepted.
+    /// Returns the length in bytes of the longest command that is accepted.
     ///
-    /// It falls from 1 MiB to 1 KiB within the first fifth of the space, and then halves ten more times. Inserts have to stop
-    /// early, because a follower that lags reports its limit late.
+    /// It falls from 1 MiB to 1 KiB while the first fifth of the budget is used, and to 1 byte over the rest. Inserts have to
+    /// stop early, because a follower that lags reports its limit late.
     pub(crate) fn command_limit(self) -> u64 {
-        let left_permille = self.left.saturating_mul(1000) / self.left.saturating_add(self.used).max(1);
-        // The limit doubles every eight steps, so that commands of similar lengths stop one after the other. The lower four
-        // fifths of the space span 80 steps (1 byte to 1 KiB), and the top fifth another 80 (1 KiB to 1 MiB).
-        let lower_steps = left_permille.min(800) / 10;
-        let upper_steps = left_permille.saturating_sub(800) * 2 / 5;
-        let steps = lower_steps + upper_steps;
-        let doublings = steps / 8;
+        let total_bytes = self.left.saturating_add(self.used);
+        if total_bytes == 0 {
+            return 0;
+        }
+        let left_permille = self.left.saturating_mul(1000) / total_bytes;
+        let steps = if left_permille <= LOWER_RANGE_PERMILLE {
+            STEPS_PER_RANGE * left_permille / LOWER_RANGE_PERMILLE
+        } else {
+            STEPS_PER_RANGE + STEPS_PER_RANGE * (left_permille - LOWER_RANGE_PERMILLE) / UPPER_RANGE_PERMILLE
+        };
         // Between two powers of two, the limit grows linearly.
-        let factor_in_eighths = 8 + steps % 8;
-        let limit = (factor_in_eighths << doublings) / 8;
+        let power_of_two = 1 << (steps / STEPS_PER_DOUBLING);
+        let limit = power_of_two + power_of_two * (steps % STEPS_PER_DOUBLING) / STEPS_PER_DOUBLING;
+        // No command may use more than half of what is left.
         limit.min(self.left / 2)
     }
 
-    /// Counts bytes as used, as far as any are left.
+    /// Counts `bytes` as used, but no more than are left.
     pub(crate) fn take(&mut self, bytes: u64) {
-        let bytes = bytes.min(self.left);
-        self.left -= bytes;
-        self.used += bytes;
+        let consumed_bytes = bytes.min(self.left);
+        self.left -= consumed_bytes;
+        self.used += consumed_bytes;
     }
 }

@@ -40,13 +40,17 @@ impl Instant {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Returns the time of the next run of periodic work that has run at this time.
+    /// Returns when periodic work is next due, given that it has last run at `self`.
     ///
-    /// Periods are up to an eighth shorter until the runs fall on multiples of the interval. Different kinds of work then share
-    /// their wake-ups and their packets.
+    /// Each period is shortened by up to an eighth, until the runs fall on multiples of the interval. Different kinds of work then
+    /// share their wake-ups and their packets.
     pub(crate) fn next_period(self, interval: Duration) -> Instant {
-        let phase = Duration::from_nanos(self.0.checked_rem(saturating_nanos(interval)).unwrap_or_default());
-        self + interval.saturating_sub(phase.min(interval / 8))
+        if interval.is_zero() {
+            return self;
+        }
+        let since_last_multiple = Duration::from_nanos(self.0 % saturating_nanos(interval));
+        let shortening = since_last_multiple.min(interval / 8);
+        self + (interval - shortening)
     }
 }
 
@@ -66,7 +70,7 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// Converts a duration to nanoseconds and saturates. It avoids 128-bit arithmetic, since each step of a machine adds
+/// Converts a duration to nanoseconds and saturates. It avoids 128-bit arithmetic, since each step of a protocol adds
 /// several durations.
 fn saturating_nanos(duration: Duration) -> u64 {
     let whole_seconds_in_nanos = duration.as_secs().saturating_mul(1_000_000_000);
@@ -91,10 +95,10 @@ impl WallSeconds {
     /// Value for an unknown time.
     pub const UNKNOWN: WallSeconds = WallSeconds(u32::MAX);
 
-    /// Converts seconds since the Unix epoch. A time outside the range of this type becomes its nearest end.
+    /// Converts seconds since the Unix epoch. A time outside the range of this type is clamped to it.
     #[must_use]
     pub fn from_unix(seconds: u64) -> WallSeconds {
-        WallSeconds(u32::try_from(seconds.saturating_sub(WALL_ORIGIN_UNIX)).unwrap_or(u32::MAX))
+        WallSeconds(saturating_u32(seconds.saturating_sub(WALL_ORIGIN_UNIX)))
     }
 
     /// Adds `duration`, rounded down to whole seconds, saturating on overflow.

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   begin: choose a node ─► send ─► answered ─┬─► Done
-//!             ▲                               ├─► AtOnce: the node named the leader
-//!             └───────────────────────────────┴─► Pause
+//!             ▲                               ├─► AtOnce: retry at the leader that the node has named
+//!             └───────────────────────────────┴─► Pause: retry after a backoff
 //! ```
 //!
 //! A request has one of three outcomes: it succeeded, it certainly had no effect, or its outcome is unknown. The last
@@ -31,9 +31,9 @@ use crate::wire::REQUEST_BYTES_MAX;
 const NO_ATTEMPT_REASON: &str = "the request timed out before its first attempt";
 /// Range of the backoff before another attempt, in milliseconds.
 const BACKOFF_MS: Range<u64> = 10..60;
-/// Time that a node can need to reject a write.
+/// Longest time that a node is expected to take to reject a write.
 const REJECTION_LATENCY_MAX: Duration = Duration::from_millis(500);
-/// Time that a busy leader can need to apply or reject a command.
+/// Longest time that a busy leader is expected to take to apply or reject a command.
 const BUSY_LEADER_LATENCY_MAX: Duration = Duration::from_secs(4);
 
 /// The reason why one attempt of a request failed, as the transport reports it.
@@ -61,6 +61,17 @@ impl From<Failure> for ClientError {
     }
 }
 
+/// What a failed attempt shows about the request.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum FailureKind {
+    /// The request had no effect, because it was not sent.
+    NotSent,
+    /// The request had no effect, because the node does not accept the client's certificate.
+    CertificateRefused,
+    /// The node may have carried out the request.
+    OutcomeUnknown,
+}
+
 /// The next step of a [`Call`] after an attempt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Next {
@@ -75,7 +86,7 @@ pub enum Next {
 /// The effect of a request, which decides whether it may be retried after an attempt with an unknown outcome.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum RequestEffect {
-    /// It changes nothing.
+    /// It does not change the replicated state.
     Read,
     /// A repetition has no further effect, because the request is deduplicated or names the state that it wants.
     Idempotent,
@@ -86,6 +97,7 @@ enum RequestEffect {
 impl RequestEffect {
     fn of(request: &Request) -> RequestEffect {
         match request {
+            // `HandOver` transfers leadership, and `Record` writes a flight recording.
             Request::Propose(Proposal::Command(_)) | Request::HandOver { .. } | Request::Record => {
                 RequestEffect::NotIdempotent
             }
@@ -102,12 +114,12 @@ impl RequestEffect {
             | Request::FollowMetadata { .. }
             | Request::Explain { .. } => RequestEffect::Read,
             Request::QueryStale { .. } => {
-                // Node requests are encoded as stale queries. Requests that carry records are never node requests, and are
-                // skipped because decoding them would copy the records.
+                // A `NodeRequest` is encoded as a stale query. So are the requests for the records of partitions, which are skipped
+                // because decoding them would copy the records.
                 if !request.is_of_records()
-                    && let RemoteRequest::Node(request) = RemoteRequest::from(request.clone())
+                    && let RemoteRequest::Node(node_request) = RemoteRequest::from(request.clone())
                 {
-                    RequestEffect::of_node_request(&request)
+                    RequestEffect::of_node_request(&node_request)
                 } else {
                     RequestEffect::Read
                 }
@@ -181,10 +193,11 @@ impl Attempts {
 #[doc(alias = "RetryState")]
 pub struct Call {
     attempts: Attempts,
+    /// Whether the request is a `Request::Propose`.
     is_proposal: bool,
-    /// Whether the request changes nothing, so that no outcome is unknown.
+    /// Whether the request does not change the replicated state, so that its outcome is never unknown.
     is_read: bool,
-    /// Whether the next attempt may go to the node in the process of the client.
+    /// Whether the next attempt may go to the *local* node, which runs in the client's process. Only a query's first attempt may.
     may_use_local: bool,
     /// Whether the last attempt went to that local node.
     was_last_attempt_local: bool,
@@ -192,7 +205,7 @@ pub struct Call {
     followed_redirect: bool,
     /// Which nodes have refused the client's certificate during this request.
     refusals: Refusals,
-    /// Whether the request has a command for the state machine.
+    /// Whether the request is a proposal with a non-empty command for the state machine.
     has_command: bool,
     deadline: Instant,
     /// `None` before the first attempt.
@@ -202,14 +215,15 @@ pub struct Call {
 }
 
 impl Call {
-    /// Creates the state for a request that may be retried until the deadline `deadline`.
+    /// Creates the state for a request that may be retried until `deadline`.
     #[must_use]
     pub fn new(request: &Request, deadline: Instant) -> Call {
         let effect = RequestEffect::of(request);
+        let is_safe_to_repeat = effect != RequestEffect::NotIdempotent;
         let command = if let Request::Propose(proposal) = request { proposal.command() } else { None };
         let has_command = command.is_some_and(|command| !command.is_empty());
         Call {
-            attempts: Attempts::new(effect != RequestEffect::NotIdempotent),
+            attempts: Attempts::new(is_safe_to_repeat),
             is_proposal: matches!(request, Request::Propose(_)),
             is_read: effect == RequestEffect::Read,
             may_use_local: matches!(request, Request::Query { .. }),
@@ -237,7 +251,10 @@ impl Call {
         let local_address = if self.may_use_local { nodes.local(now) } else { None };
         self.may_use_local = false;
         self.was_last_attempt_local = local_address.is_some();
-        local_address.or_else(|| nodes.choose(now)).ok_or_else(|| self.final_error())
+        match local_address {
+            Some(address) => Ok(address),
+            None => nodes.choose(now).ok_or_else(|| self.final_error()),
+        }
     }
 
     /// Handles the outcome of an attempt at `address`, and returns the next step.
@@ -248,16 +265,14 @@ impl Call {
         outcome: Result<Reply, Failure>,
         nodes: &mut Nodes,
     ) -> Next {
-        // The only rejection that reaches the code after the `match` is that of a revoked certificate.
-        let is_certificate_refused = matches!(outcome, Ok(Reply::Rejected(_)) | Err(Failure::Refused(_)));
-        let (reason, may_have_happened) = match outcome {
+        let (reason, failure_kind) = match outcome {
             Ok(Reply::Rejected(rejection)) => {
                 let rejection = compat::rejection::decode(rejection);
                 if let Rejection::Denied(reason) = &rejection
                     && DenialKind::of(reason) == DenialKind::Revoked
                 {
                     self.refusals.record_certificate_refusal(address, rejection.clone().into(), nodes);
-                    (reason.clone(), false)
+                    (reason.clone(), FailureKind::CertificateRefused)
                 } else {
                     self.refusals.record_other_rejection(address, &rejection, nodes);
                     return self.on_rejection(now, rejection, address, nodes);
@@ -266,7 +281,7 @@ impl Call {
             Ok(Reply::Unknown) => {
                 let reason =
                     "the node lost its leadership, or the response exceeded 16 MiB or its free memory";
-                (reason.to_owned(), true)
+                (reason.to_owned(), FailureKind::OutcomeUnknown)
             }
             Ok(reply) => {
                 if let Reply::Members(members) = &reply {
@@ -286,18 +301,20 @@ impl Call {
                 };
                 return Next::Done(Err(error));
             }
-            Err(Failure::Lost(reason)) => (reason, true),
+            Err(Failure::Lost(reason)) => (reason, FailureKind::OutcomeUnknown),
             Err(Failure::NotSent(reason)) => {
                 self.refusals.record_unreachable(address);
-                (reason, false)
+                (reason, FailureKind::NotSent)
             }
             Err(Failure::Refused(reason)) => {
-                let refusal = self.attempts.certificate_refusal.insert(reason_at(address, &reason));
-                self.refusals.record_certificate_refusal(address, ClientError::refused(refusal), nodes);
-                (reason, false)
+                let refusal = reason_at(address, &reason);
+                self.refusals.record_certificate_refusal(address, ClientError::refused(&refusal), nodes);
+                self.attempts.certificate_refusal = Some(refusal);
+                (reason, FailureKind::CertificateRefused)
             }
         };
-        self.avoid_node(now, address, is_certificate_refused, nodes);
+        self.avoid_node(now, address, failure_kind, nodes);
+        let may_have_happened = failure_kind == FailureKind::OutcomeUnknown;
         let is_cut_short = !may_have_happened && now >= self.deadline;
         // If the deadline has cut this attempt short, the previous attempt's reason is more informative.
         let reason = match self.attempts.last_reason.take() {
@@ -312,24 +329,24 @@ impl Call {
         }
     }
 
-    /// Makes the next answer count as that of the earlier attempt which began at `started_at`.
+    /// Makes an earlier attempt, which began at `started_at`, the last one again, because its reply has arrived late.
     pub(super) fn resume_attempt(&mut self, started_at: Instant) {
         self.attempt_started_at = started_at;
     }
 
-    /// Makes the next attempts avoid the node of a failed one.
-    fn avoid_node(&self, now: Instant, address: &PeerName, is_certificate_refused: bool, nodes: &mut Nodes) {
+    /// Makes later attempts avoid the node at which an attempt has failed.
+    fn avoid_node(&self, now: Instant, address: &PeerName, failure_kind: FailureKind, nodes: &mut Nodes) {
         if self.was_last_attempt_local {
             nodes.avoid_local(now);
-        } else if is_certificate_refused {
+        } else if failure_kind == FailureKind::CertificateRefused {
             nodes.avoid_refusing(now, address);
         } else {
             nodes.avoid(now, address);
         }
         // If most nodes refuse the certificate, they are not at fault. Avoiding them would make the client stick to a node that
         // is cut off and has missed the revocation.
-        for address in self.refusals.refusing_nodes_if_majority() {
-            nodes.stop_avoiding(address);
+        for refusing_node in self.refusals.refusing_nodes_if_majority() {
+            nodes.stop_avoiding(refusing_node);
         }
     }
 
@@ -350,33 +367,30 @@ impl Call {
         let may_have_happened = false;
         let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), may_have_happened);
         let can_retry_succeed = if self.was_last_attempt_local {
-            // The local node must not change which remote node is preferred, so a copy evaluates its rejection.
             nodes.avoid_local(now);
+            // A rejection by the local node must not change which remote node is preferred, so it is applied to a copy.
             nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)
         } else {
             nodes.follow_rejection(now, &rejection, address, self.is_proposal)
         };
         if !can_retry_succeed || !may_retry {
             // Another node may have carried out an earlier attempt, although this one rejects the request.
-            return Next::Done(Err(if self.is_outcome_unknown() {
-                self.final_error()
-            } else {
-                rejection.into()
-            }));
+            let error = if self.is_outcome_unknown() { self.final_error() } else { rejection.into() };
+            return Next::Done(Err(error));
         }
         let is_busy_until_deadline = rejection == Rejection::Busy && self.is_too_late_for_busy_leader(now);
         if self.refusals.is_denial_final() || is_busy_until_deadline {
             return Next::Done(Err(self.final_error()));
         }
-        // Only one redirect is followed without a backoff, so nodes that send the client around cannot keep it busy.
+        // Of consecutive redirects, every second one waits for a backoff, so that a cycle of redirects is not a busy loop.
         let is_redirect =
             matches!(&rejection, Rejection::NotLeader { address: Some(leader), .. } if leader != address);
         self.followed_redirect = is_redirect && !self.followed_redirect;
         if self.followed_redirect { Next::AtOnce } else { Next::Pause }
     }
 
-    /// Returns whether the deadline could end another attempt of a write, and so turn a certain failure into an unknown
-    /// outcome.
+    /// Returns whether another attempt of a write could outlast the deadline. That would turn a failure that is known to have
+    /// had no effect into an unknown outcome.
     fn is_too_late_for_write(&self, now: Instant) -> bool {
         if self.is_read || self.may_have_happened() {
             return false;
@@ -390,7 +404,8 @@ impl Call {
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
     fn is_too_late_for_busy_leader(&self, now: Instant) -> bool {
-        let request_timeout = self.deadline.saturating_since(self.first_attempt_at.unwrap_or(now));
+        let first_attempt_at = self.first_attempt_at.unwrap_or(now);
+        let request_timeout = self.deadline.saturating_since(first_attempt_at);
         // The margin is at most 40% of the timeout.
         let margin = BUSY_LEADER_LATENCY_MAX.min(request_timeout / 5 * 2);
         self.has_command && !self.may_have_happened() && now + margin > self.deadline
@@ -419,7 +434,7 @@ impl Call {
         if self.is_outcome_unknown() { self.final_error() } else { ClientError::Closed }
     }
 
-    /// Returns whether the request changes nothing.
+    /// Returns whether the request leaves the replicated state unchanged.
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
     }

@@ -6,7 +6,7 @@ use super::map::{Position, SortedMap};
 pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
-    /// The position of the key, or that at which it belongs, as in [`slice::binary_search`].
+    /// `Ok` with the position of the key, or `Err` with the position at which to insert it, as in [`slice::binary_search`].
     search_result: Result<Position, Position>,
 }
 
@@ -27,7 +27,7 @@ impl<'a, K, V> Entry<'a, K, V> {
         self
     }
 
-    /// Returns the value, which is the result of `make` if there was none.
+    /// Returns the value, after inserting the result of `make` if there was none.
     pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
         let position = match self.search_result {
             Ok(position) => position,
@@ -37,12 +37,12 @@ impl<'a, K, V> Entry<'a, K, V> {
         value
     }
 
-    /// Returns the value, which is `value` if there was none.
+    /// Returns the value, after inserting `value` if there was none.
     pub fn or_insert(self, value: V) -> &'a mut V {
         self.or_insert_with(|| value)
     }
 
-    /// Returns the value, which is the default if there was none.
+    /// Returns the value, after inserting the default if there was none.
     pub fn or_default(self) -> &'a mut V
     where
         V: Default,

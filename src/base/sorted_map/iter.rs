@@ -1,6 +1,7 @@
 //! The iterators of a [`SortedMap`], which all follow the order of its keys.
 //!
-//! They take slices apart by pattern, because `Flatten` would instantiate a dozen functions for each map.
+//! Each holds the entries of a chunk at its `front` and at its `back`, and the whole chunks in its `middle`. It walks them
+//! with slice patterns, because `Flatten` would instantiate a dozen functions for each type of map.
 
 use core::borrow::Borrow;
 use core::mem;
@@ -49,15 +50,17 @@ impl<K, V> SortedMap<K, V> {
         self.into_iter().map(|(key, _)| key)
     }
 
-    /// Iterates over the entries whose keys are in a range. One that ends before its start is empty.
+    /// Iterates over the entries whose keys are in a range. A range that ends before its start is empty.
     pub fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(&self, range: R) -> Range<'_, K, V>
     where
         K: Borrow<Q>,
     {
         let start = self.lower_bound_position(range.start_bound());
-        self.range_between(start, self.upper_bound_position(range.end_bound()).max(start))
+        let end = self.upper_bound_position(range.end_bound()).max(start);
+        self.range_between(start, end)
     }
 
+    /// Iterates from `start` (inclusive) to `end` (exclusive).
     fn range_between(&self, start: Position, end: Position) -> Range<'_, K, V> {
         let first_chunk = self.chunk(start.chunk_index);
         if start.chunk_index == end.chunk_index {
@@ -86,9 +89,10 @@ pub struct Range<'a, K, V> {
     back: &'a [(K, V)],
 }
 
+// A derived `Clone` would require `K: Clone` and `V: Clone`.
 impl<K, V> Clone for Range<'_, K, V> {
     fn clone(&self) -> Self {
-        Range { ..*self }
+        Range { front: self.front, middle: self.middle, back: self.back }
     }
 }
 
@@ -132,7 +136,7 @@ impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
     }
 }
 
-/// Defines an iterator over a whole map, which knows its length and yields a part of each entry.
+/// Defines an iterator over a whole map. It matches each entry against the pattern `$entry`, and yields `$part`.
 macro_rules! exact_size_iterator {
     ($(#[$doc:meta])* $name:ident, $item:ty, $entry:pat => $part:expr) => {
         $(#[$doc])*
@@ -269,7 +273,8 @@ impl<K, V> Iterator for IntoIter<K, V> {
         }
         self.remaining_count -= 1;
         if self.front.len() == 0 {
-            self.front = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back)).into_iter();
+            let next_chunk = self.middle.next().unwrap_or_else(|| mem::take(&mut self.back));
+            self.front = next_chunk.into_iter();
         }
         self.front.next()
     }

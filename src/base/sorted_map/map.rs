@@ -1,4 +1,7 @@
 //! The map itself: its chunks, and the operations on single entries.
+//!
+//! Each type of map instantiates this code, so it is written to compile to little: it avoids generic helpers of the standard
+//! library, and marks its larger functions `#[inline(never)]`.
 
 use core::borrow::Borrow;
 use core::cmp::Ordering;
@@ -8,6 +11,7 @@ use core::ops::{Bound, RangeBounds};
 /// Number of entries up to which no chunk is split.
 const CHUNK_CAPACITY_MIN: usize = 32;
 
+/// Entries in ascending order of their keys.
 pub(super) type Chunk<K, V> = Vec<(K, V)>;
 
 /// An ordered map. Methods that `BTreeMap` also has behave the same.
@@ -17,10 +21,11 @@ pub struct SortedMap<K, V> {
     pub(super) leading_chunks: Vec<Chunk<K, V>>,
     /// The chunk with the greatest keys, which may be empty. It is separate, so that a small map needs only one allocation.
     pub(super) last_chunk: Chunk<K, V>,
+    /// Number of entries in all chunks.
     pub(super) length: usize,
 }
 
-/// The position of an entry, or the end of a chunk.
+/// The position of an entry, or the position just past the last entry of a chunk.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Position {
     /// Index of the chunk. The last chunk has the index `leading_chunks.len()`.
@@ -142,8 +147,11 @@ impl<K, V> SortedMap<K, V> {
 
     /// Removes the entry with the least key.
     pub fn pop_first(&mut self) -> Option<(K, V)> {
+        if self.is_empty() {
+            return None;
+        }
         let mut position = FIRST_POSITION;
-        if self.length == 0 { None } else { Some(self.remove_at(&mut position)) }
+        Some(self.remove_at(&mut position))
     }
 
     /// Removes the entry with the least key, if it meets a condition.
@@ -177,6 +185,7 @@ impl<K, V> SortedMap<K, V> {
             while position < self.end_position() {
                 let Some((key, value)) = self.chunk_mut(position.chunk_index).get_mut(position.entry_index)
                 else {
+                    // The position is at the end of its chunk.
                     position = Position { chunk_index: position.chunk_index + 1, entry_index: 0 };
                     continue;
                 };
@@ -202,7 +211,7 @@ impl<K, V> SortedMap<K, V> {
         split_map.leading_chunks = self.leading_chunks.split_off(position.chunk_index);
         split_map.last_chunk = mem::take(&mut self.last_chunk);
         if position.entry_index > 0 {
-            // `key` is inside a chunk, whose entries before `key` stay in this map.
+            // The first chunk that was moved also has entries below `key`. They become the last chunk of this map.
             let split_entries = split_map.chunk_mut(0).split_off(position.entry_index);
             self.last_chunk = mem::replace(split_map.chunk_mut(0), split_entries);
         }
@@ -213,8 +222,8 @@ impl<K, V> SortedMap<K, V> {
         split_map
     }
 
-    /// Returns `Ok` with the position of a key, or `Err` with the position at which it belongs. That is the end of a chunk
-    /// only for the last chunk.
+    /// Returns `Ok` with the position of a key, or `Err` with the position at which it belongs. That position is past the
+    /// end of its chunk only in the last chunk.
     ///
     /// The binary searches of the standard library would instantiate several more functions for each map.
     pub(super) fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
@@ -222,6 +231,7 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let leading_chunks = self.leading_chunks.as_slice();
+        // Find the first chunk whose last key is at least `key`, or else the last chunk.
         let mut candidate_chunks = 0..leading_chunks.len();
         while candidate_chunks.start < candidate_chunks.end {
             let middle = (candidate_chunks.start + candidate_chunks.end) / 2;
@@ -247,12 +257,12 @@ impl<K, V> SortedMap<K, V> {
         Err(Position { chunk_index, entry_index: candidate_entries.start })
     }
 
-    /// Returns the position before the entries that a lower bound admits.
+    /// Returns the position at which a range with this lower bound starts.
     pub(super) fn lower_bound_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
     {
-        // The entries from `key` on begin at the end of those below `key`, and likewise for an exclusive bound.
+        // A range starts where its complement ends: `key..` starts at the end of `..key`.
         match bound {
             Bound::Included(key) => self.upper_bound_position(Bound::Excluded(key)),
             Bound::Excluded(key) => self.upper_bound_position(Bound::Included(key)),
@@ -260,7 +270,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    /// Returns the position after the entries that an upper bound admits.
+    /// Returns the position at which a range with this upper bound ends (exclusive).
     pub(super) fn upper_bound_position<Q: Ord + ?Sized>(&self, bound: Bound<&Q>) -> Position
     where
         K: Borrow<Q>,
@@ -274,6 +284,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
+    /// Returns the position past the last entry of the map.
     fn end_position(&self) -> Position {
         Position { chunk_index: self.leading_chunks.len(), entry_index: self.last_chunk.len() }
     }
@@ -282,7 +293,10 @@ impl<K, V> SortedMap<K, V> {
         if position.entry_index > 0 {
             return Some(Position { entry_index: position.entry_index - 1, ..position });
         }
-        let chunk_index = position.chunk_index.checked_sub(1)?;
+        if position.chunk_index == 0 {
+            return None;
+        }
+        let chunk_index = position.chunk_index - 1;
         Some(Position { chunk_index, entry_index: self.chunk(chunk_index).len() - 1 })
     }
 
@@ -308,12 +322,11 @@ impl<K, V> SortedMap<K, V> {
         &mut self.chunk_mut(position.chunk_index).as_mut_slice()[position.entry_index]
     }
 
-    /// Inserts an entry, and returns its position.
+    /// Inserts an entry, and returns its position, which differs from `position` if a split has moved it.
     #[inline(never)]
     pub(super) fn insert_at(&mut self, mut position: Position, key: K, value: V) -> Position {
-        if let Some(split_index) =
-            split_point(self.chunk(position.chunk_index).len(), position.entry_index, self.length)
-        {
+        let chunk_length = self.chunk(position.chunk_index).len();
+        if let Some(split_index) = split_point(chunk_length, position.entry_index, self.length) {
             let chunk = self.chunk_mut(position.chunk_index);
             let upper_half = chunk.split_off(split_index);
             let lower_half = mem::replace(chunk, upper_half);
@@ -330,7 +343,7 @@ impl<K, V> SortedMap<K, V> {
         position
     }
 
-    /// Removes an entry. Afterwards, `position` is the position that follows it.
+    /// Removes an entry, and merges its chunk with short neighbors. Updates `position`, so that an iteration can continue there.
     #[inline(never)]
     fn remove_at(&mut self, position: &mut Position) -> (K, V) {
         let entry = self.chunk_mut(position.chunk_index).remove(position.entry_index);
@@ -349,23 +362,25 @@ impl<K, V> SortedMap<K, V> {
         entry
     }
 
-    /// Merges a chunk with the next one if it is empty, or if both are short. Returns its length before the merge, or
-    /// `None` if nothing was merged.
+    /// Merges a chunk with the next one if the former is empty, or if together they fill at most half a chunk.
+    ///
+    /// Returns the length of the former chunk before the merge, or `None` if nothing was merged.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
         let chunk_length = self.chunk(chunk_index).len();
-        if chunk_length > 0
-            && chunk_length + self.chunk(chunk_index + 1).len() > chunk_capacity(self.length) / 2
-        {
+        let merged_length = chunk_length + self.chunk(chunk_index + 1).len();
+        if chunk_length > 0 && merged_length > chunk_capacity(self.length) / 2 {
             return None;
         }
         let mut merged = self.leading_chunks.remove(chunk_index);
+        // The removal has shifted the next chunk to `chunk_index`.
         let next_chunk = self.chunk_mut(chunk_index);
         merged.append(next_chunk);
         *next_chunk = merged;
         Some(chunk_length)
     }
 
+    /// Implements [`retain`](Self::retain) once for all types of conditions.
     #[inline(never)]
     fn retain_dyn(&mut self, condition: &mut dyn FnMut(&K, &mut V) -> bool) {
         let mut chunk_index = 0;
@@ -385,6 +400,7 @@ impl<K, V> SortedMap<K, V> {
 /// Returns the index at which a chunk must be split before an insertion at `entry_index`, if it is full.
 #[inline]
 fn split_point(chunk_length: usize, entry_index: usize, map_length: usize) -> Option<usize> {
+    // The first comparison is a fast path.
     if chunk_length < CHUNK_CAPACITY_MIN || chunk_length < chunk_capacity(map_length) {
         return None;
     }
@@ -392,7 +408,12 @@ fn split_point(chunk_length: usize, entry_index: usize, map_length: usize) -> Op
     Some(if entry_index == chunk_length { chunk_length } else { chunk_length / 2 })
 }
 
-/// Returns about the square root of the length of a map. It is a power of two, like the capacity of a growing vector.
+/// Returns the number of entries in a full chunk, which is about the square root of the length of the map.
+///
+/// It is a power of two, like the capacity of a growing vector.
 fn chunk_capacity(map_length: usize) -> usize {
-    CHUNK_CAPACITY_MIN.max(1 << (map_length.max(1).ilog2() / 2))
+    // The logarithm of zero would panic.
+    let length_log2 = map_length.max(1).ilog2();
+    let square_root = 1 << (length_log2 / 2);
+    CHUNK_CAPACITY_MIN.max(square_root)
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::map::SortedMap;
 
-// Public generic types contain a map, and were released with these auto traits of `BTreeMap`.
+// These are the bounds that `BTreeMap` has. The automatic ones would change the auto traits of public types that contain a map.
 impl<K, V> Unpin for SortedMap<K, V> {}
 impl<K: RefUnwindSafe, V: RefUnwindSafe> UnwindSafe for SortedMap<K, V> {}
 

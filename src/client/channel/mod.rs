@@ -1,10 +1,14 @@
 //! The client's side of the [exchanges](crate::partition::replicas::exchange) with one node, in one direction.
 //!
-//! A channel [queues](crate::base::fair) the questions of all partitions, and sends them as its [window](crate::base::flow) allows.
-//! For producers, the window counts the bytes of the exchanges that the node has not replied to. For consumers, it counts the bytes that those
-//! exchanges grant.
+//! A *question* is a request for one partition, identified by its *tag*. An *exchange* is one request to the node, which carries
+//! any number of questions. Its reply may answer any question of the same *session*, and the node keeps the state of a session in
+//! a *mailbox*. A *poll* is an exchange without questions, which only fetches answers.
 //!
-//! A question is sent once. It ends with its answer, or when the session is lost, but never because time has passed.
+//! A channel [queues](crate::base::fair) the questions of all partitions, and sends them as its [window](crate::base::flow) allows.
+//! For producers, the window counts the bytes of batches in the exchanges in flight. For consumers, it counts the bytes of
+//! records that the replies to those exchanges may contain.
+//!
+//! A question is sent once, and is then *open*. It ends with its answer, or when the session is lost, but never by a timeout.
 //!
 //! # Flow control
 //!
@@ -28,7 +32,7 @@ use super::call::Failure;
 use crate::base::fair::{FairQueue, QueueKey};
 use crate::base::flow::{CHUNKS_PER_WINDOW, Window};
 use crate::base::id::{ClusterId, PartitionId};
-use crate::base::primitives::saturating_u32;
+use crate::base::primitives::{saturating_u32, saturating_u64, to_usize};
 use crate::base::rng::Stream;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
@@ -40,7 +44,8 @@ use crate::partition::replicas::exchange::{
 
 /// Time for which a node holds an exchange while it has no answers.
 const LONG_POLL_WAIT: Duration = Duration::from_secs(5);
-/// Time for which a node holds an exchange with batches. Its reply opens the window, even if a partition cannot commit.
+/// Time for which a node holds an exchange with batches. It is short, so that the reply frees the window even if a partition
+/// cannot commit.
 const WRITE_WAIT: Duration = Duration::from_millis(100);
 /// Delay of the next poll after a failure.
 const POLL_BACKOFF: Duration = Duration::from_millis(30);
@@ -52,20 +57,20 @@ const READ_EXCHANGES_MIN: usize = 2;
 /// Maximum window of a consumer on a link without latency. A larger one would only take the node's memory.
 const READ_WINDOW_BASE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Bytes that are added to that maximum for each millisecond of the round trip.
+/// Bytes that are added to [`READ_WINDOW_BASE_BYTES`] for each millisecond of the round trip.
 const READ_WINDOW_BYTES_PER_ROUND_TRIP_MS: usize = 64 * 1024;
 
-/// The outcome of a question: the reply that it would have got alone, and the cluster that has answered.
+/// The outcome of a question: the ID of the cluster, if it has answered, and the result that a standalone request would have had.
 pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
 
-/// The questions for one node.
+/// The questions for one node, either of producers or of consumers, and the exchanges that carry them.
 #[derive(Debug)]
 pub(crate) struct Channel {
     direction: Direction,
     /// Random ID of the current session with the node. It is replaced whenever answers may have been lost.
     session: u64,
     session_rng: Stream,
-    /// The node's mailbox for this session, once it has replied.
+    /// The mailbox that the next reply must name. Another one means that the node has lost the session. `None` accepts any.
     mailbox: Option<MailboxId>,
     /// Last value of the counter from which both the tags of questions and the numbers of exchanges are taken.
     last_issued_number: u64,
@@ -77,7 +82,7 @@ pub(crate) struct Channel {
     open_questions: SortedMap<u64, OpenQuestion>,
     /// Number of urgent questions in `open_questions`.
     urgent_question_count: usize,
-    /// Bytes of records that the queued and open questions ask for without waiting.
+    /// Sum of the bytes that the queued and open questions ask to read at once, as opposed to waiting for new records.
     backlog_bytes: usize,
     /// Exchanges without a reply, by their numbers. They include those of earlier sessions.
     exchanges_in_flight: SortedMap<u64, ExchangeInFlight>,
@@ -89,14 +94,16 @@ pub(crate) struct Channel {
     has_exhausted_grant: bool,
     /// End of the backoff after a failed exchange.
     poll_backoff_until: Instant,
-    /// Outcomes that were not polled yet, each with the tag of its question.
+    /// Outcomes that the caller has not taken yet, each with the tag of its question.
     outcomes: VecDeque<(u64, Outcome)>,
 }
 
 #[derive(Debug)]
 struct QueuedQuestion {
     tag: u64,
+    /// The question, with its partition and the expected leader epoch.
     addressed: Addressed,
+    /// The records of a batch, which are encoded into the question when it is sent.
     payload: Option<Payload>,
 }
 
@@ -112,11 +119,11 @@ struct OpenQuestion {
     exchange_number: u64,
     /// Whether its answer is due soon, so that it is worth a poll of its own.
     is_urgent: bool,
-    /// Bytes of records that it asks for without waiting for new ones.
+    /// Its share of [`Channel::backlog_bytes`].
     backlog_bytes: usize,
 }
 
-/// An exchange in flight.
+/// An exchange that was sent, and has no reply yet.
 #[derive(Debug)]
 struct ExchangeInFlight {
     session: u64,
@@ -151,7 +158,7 @@ impl Channel {
         }
     }
 
-    /// Queues a question, and returns its tag. One that appends a batch gets its records from `payload`.
+    /// Queues a question, and returns its tag. A question that appends a batch gets its records from `payload`.
     pub(crate) fn submit(&mut self, addressed: Addressed, payload: Option<Payload>) -> u64 {
         self.last_issued_number += 1;
         let tag = self.last_issued_number;
@@ -191,9 +198,11 @@ impl Channel {
         }
     }
 
-    /// Reports a rejection or a failure as the outcome of a question. It names no cluster.
+    /// Reports a rejection or a failure as the outcome of a question.
     fn fail_question(&mut self, tag: u64, result: Result<Reply, Failure>) {
-        self.outcomes.push_back((tag, (None, result)));
+        let cluster = None;
+        let outcome = (cluster, result);
+        self.outcomes.push_back((tag, outcome));
     }
 
     /// Removes an open question, and returns whether there was one.
@@ -208,10 +217,10 @@ impl Channel {
 
     /// Returns the size of the window in bytes.
     pub(crate) fn limit(&self) -> usize {
-        let round_trip_ms = usize::try_from(self.window.round_trip().as_millis()).unwrap_or(usize::MAX);
         match self.direction {
             Direction::Write => self.window.limit(),
             Direction::Read => {
+                let round_trip_ms = to_usize(saturating_u64(self.window.round_trip().as_millis()));
                 let read_window_bytes_max = READ_WINDOW_BYTES_PER_ROUND_TRIP_MS
                     .saturating_mul(round_trip_ms)
                     .saturating_add(READ_WINDOW_BASE_BYTES);
@@ -228,7 +237,7 @@ impl Channel {
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
         let window_bytes = self.limit();
-        let chunk_bytes = self.limit().div_ceil(CHUNKS_PER_WINDOW);
+        let chunk_bytes = window_bytes.div_ceil(CHUNKS_PER_WINDOW);
         let mut exchange_count = 0;
         let mut bytes_in_flight = 0;
         for exchange in self.exchanges_in_flight.values().filter(|exchange| exchange.session == self.session)
@@ -240,10 +249,12 @@ impl Channel {
             Direction::Write => exchange_count < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes,
             Direction::Read => {
                 let expected_reply_bytes = chunk_bytes.max(self.recent_reply_bytes_max);
-                exchange_count < (window_bytes / expected_reply_bytes).max(READ_EXCHANGES_MIN)
+                let replies_per_window = window_bytes / expected_reply_bytes;
+                exchange_count < replies_per_window.max(READ_EXCHANGES_MIN)
             }
         };
-        // A poll is an exchange without new questions, which fetches the answers to the open ones.
+        // Open questions need at least one exchange in flight, whose reply can carry their answers. Consumers keep one for each
+        // answer that they expect soon.
         let wanted_poll_count = match self.direction {
             Direction::Write => 1,
             Direction::Read if self.has_exhausted_grant => self.open_questions.len(),
@@ -265,11 +276,12 @@ impl Channel {
         let exchange_number = self.last_issued_number;
         let mut questions = Vec::new();
         let mut payload_bytes = 0;
-        while questions.len() < questions_max()
-            && let Some(next_question) = self.queued_questions.pop_if(|next_question| {
-                payload_bytes == 0 || payload_bytes + next_question.payload_bytes() <= chunk_bytes
-            })
-        {
+        while questions.len() < questions_max() {
+            // The first batch is taken even if it is larger than a chunk.
+            let fits = |question: &QueuedQuestion| {
+                payload_bytes == 0 || payload_bytes + question.payload_bytes() <= chunk_bytes
+            };
+            let Some(next_question) = self.queued_questions.pop_if(fits) else { break };
             payload_bytes += next_question.payload_bytes();
             let QueuedQuestion { tag, mut addressed, payload } = next_question;
             if let Some(payload) = payload {
@@ -302,15 +314,15 @@ impl Channel {
         (exchange_number, Request::of_exchange(self.direction, &exchange))
     }
 
-    /// Handles the outcome of an exchange.
-    pub(crate) fn answered(&mut self, now: Instant, exchange_number: u64, outcome: Result<Reply, Failure>) {
+    /// Handles the reply to an exchange, or its failure.
+    pub(crate) fn answered(&mut self, now: Instant, exchange_number: u64, result: Result<Reply, Failure>) {
         let Some(exchange) = self.exchanges_in_flight.remove(&exchange_number) else { return };
         if exchange.session != self.session {
             return;
         }
-        let failed_outcome = match outcome {
-            Ok(reply) if let Some(exchanged) = reply.exchanged() => {
-                return self.handle_answers(now, &exchange, exchanged);
+        let rejection_or_failure = match result {
+            Ok(reply) if let Some(exchange_reply) = reply.exchanged() => {
+                return self.handle_answers(now, &exchange, exchange_reply);
             }
             Ok(rejected @ Reply::Rejected(_)) => Ok(rejected),
             Ok(Reply::Unknown) => Err(Failure::Lost("the node had no memory for the response".to_owned())),
@@ -319,20 +331,22 @@ impl Channel {
             Err(failure) => Err(failure),
         };
         self.poll_backoff_until = now + POLL_BACKOFF;
-        let is_busy = failed_outcome == Ok(Reply::Rejected(Rejection::Busy));
-        let may_have_lost_answers = matches!(failed_outcome, Err(Failure::Lost(_)));
+        let is_busy = rejection_or_failure == Ok(Reply::Rejected(Rejection::Busy));
+        let may_have_lost_answers = matches!(rejection_or_failure, Err(Failure::Lost(_)));
+        // A poll has no questions of its own to fail. Unless the node is only busy, its failure therefore fails all open ones.
         let keeps_session = is_busy || (exchange.has_questions && !may_have_lost_answers);
-        let failed_tags = self
+        let failed_tags: Vec<u64> = self
             .open_questions
             .iter()
             .filter(|(_, question)| question.exchange_number == exchange_number)
-            .map(|(tag, _)| *tag);
-        for tag in failed_tags.collect::<Vec<u64>>() {
+            .map(|(tag, _)| *tag)
+            .collect();
+        for tag in failed_tags {
             self.close_question(tag);
-            self.fail_question(tag, failed_outcome.clone());
+            self.fail_question(tag, rejection_or_failure.clone());
         }
         if !keeps_session {
-            self.reset_session(match failed_outcome {
+            self.reset_session(match rejection_or_failure {
                 Err(Failure::Lost(reason) | Failure::NotSent(reason) | Failure::Refused(reason)) => reason,
                 Ok(Reply::Rejected(rejection)) => rejection.to_string(),
                 Ok(_) | Err(Failure::TooLarge(_)) => "the exchange has failed".to_owned(),
@@ -340,20 +354,21 @@ impl Channel {
         }
     }
 
-    fn handle_answers(&mut self, now: Instant, exchange: &ExchangeInFlight, exchanged: Exchanged) {
-        let Exchanged { cluster, mailbox, answers } = exchanged;
+    fn handle_answers(&mut self, now: Instant, exchange: &ExchangeInFlight, reply: Exchanged) {
+        let Exchanged { cluster, mailbox, answers } = reply;
         self.window.record_round_trip(now.saturating_since(exchange.sent_at));
         let reply_bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, exchange.payload_bytes + reply_bytes);
         if reply_bytes > 0 {
-            // The maximum decays by a sixteenth with each reply.
-            self.recent_reply_bytes_max =
-                reply_bytes.max(self.recent_reply_bytes_max - self.recent_reply_bytes_max / 16);
+            // The maximum decays by a sixteenth with each reply that has records.
+            let decayed_max = self.recent_reply_bytes_max - self.recent_reply_bytes_max / 16;
+            self.recent_reply_bytes_max = reply_bytes.max(decayed_max);
         }
         self.has_exhausted_grant = reply_bytes >= exchange.granted_bytes;
         for (tag, answer) in answers {
             if self.close_question(tag) {
-                self.outcomes.push_back((tag, (Some(cluster), Ok(Reply::Told(answer)))));
+                let outcome = (Some(cluster), Ok(Reply::Told(answer)));
+                self.outcomes.push_back((tag, outcome));
             }
         }
         let expected_mailbox = *self.mailbox.get_or_insert(mailbox);
@@ -381,9 +396,10 @@ impl Channel {
         self.outcomes.pop_front()
     }
 
-    /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
+    /// Returns the end of the backoff if it delays a poll. Call [`next_exchange`](Self::next_exchange) again at that time.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        (now < self.poll_backoff_until && !self.open_questions.is_empty()).then_some(self.poll_backoff_until)
+        let is_poll_delayed = now < self.poll_backoff_until && !self.open_questions.is_empty();
+        is_poll_delayed.then_some(self.poll_backoff_until)
     }
 }
 
