@@ -63,28 +63,28 @@ impl Client {
     ///
     /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on one before 0.1.4.
     pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
-        let mut requests = JoinSet::new();
+        let mut request_tasks = JoinSet::new();
         let members = self.members_of_any_node().await?.members;
         for address in members.into_iter().filter_map(|member| member.address) {
             let client = self.with_timeout(MEMBER_TIMEOUT);
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
-            requests.spawn(async move { client.request(&address, request.into()).await });
+            request_tasks.spawn(async move { client.request(&address, request.into()).await });
         }
         // Returned if no member has seen the subject. It becomes an error if a member is too old to tell.
-        let mut fallback_result = Ok(false);
-        while let Some(joined) = requests.join_next().await {
+        let mut result_if_unseen = Ok(false);
+        while let Some(joined) = request_tasks.join_next().await {
             match joined {
                 Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
                 Ok(Ok(reply @ Reply::Answer { .. })) => match reply.node_answer() {
                     Some(AccessAnswer::HasSeen(true)) => return Ok(true),
                     Some(_) => {}
-                    None => fallback_result = Err(not_upgraded_error()),
+                    None => result_if_unseen = Err(not_upgraded_error()),
                 },
                 // A member that is down has seen nothing.
                 Ok(_) | Err(_) => {}
             }
         }
-        fallback_result
+        result_if_unseen
     }
 
     /// Returns the answer to a query, with the index that the node had applied.
@@ -173,12 +173,12 @@ impl Client {
     }
 
     async fn change_policy(&self, change: Change) -> Result<(), AccessError> {
-        self.change_access(change.level(), Request::change_policy(change)).await
+        self.send_access_change(change.level(), Request::change_policy(change)).await
     }
 
     /// Sends a request that changes access. `required_level` is the feature level that it needs, for the error of an older node.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
-    pub(super) async fn change_access(
+    pub(super) async fn send_access_change(
         &self,
         required_level: u16,
         request: Request,

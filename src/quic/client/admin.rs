@@ -65,7 +65,7 @@ impl Client {
 
     /// Adds a node as a learner, and returns the new membership.
     ///
-    /// The node receives the log as soon as it runs. If `votes` is `true`, it is promoted to a voter when it has caught
+    /// The node receives the log as soon as it runs. If `becomes_voter` is `true`, it is promoted to a voter when it has caught
     /// up. Requires an operator certificate.
     ///
     /// # Errors
@@ -76,10 +76,10 @@ impl Client {
         &self,
         node: NodeId,
         address: PeerName,
-        votes: bool,
+        becomes_voter: bool,
     ) -> Result<Members, ClientError> {
-        let make_request = || Request::AddMember { node, address: address.clone(), votes };
-        self.change_membership(make_request, &|members| find_member(members, node).is_some()).await
+        let make_request = || Request::AddMember { node, address: address.clone(), votes: becomes_voter };
+        self.repeat_until_in_effect(make_request, &|members| find_member(members, node).is_some()).await
     }
 
     /// Promotes, demotes and removes members in one change, and returns the new membership.
@@ -92,12 +92,13 @@ impl Client {
     /// Returns [`Rejection::OnlyCopy`] after the client's timeout if a node to be removed keeps running with the only complete
     /// copy of a partition. Otherwise fails like [`Client::add_member`].
     pub async fn change_members(&self, steps: Vec<Step>) -> Result<Members, ClientError> {
-        let is_applied =
-            |members: &Members| !members.is_joint && steps.iter().all(|step| is_in_effect(members, *step));
-        self.change_membership(|| Request::ChangeMembers(steps.clone()), &is_applied).await
+        let is_in_effect = |members: &Members| {
+            !members.is_joint && steps.iter().all(|step| is_step_in_effect(members, *step))
+        };
+        self.repeat_until_in_effect(|| Request::ChangeMembers(steps.clone()), &is_in_effect).await
     }
 
-    /// Transfers Raft leadership to the voter `to`, or to the most up-to-date voter if that is `None`.
+    /// Transfers Raft leadership to the voter `target`, or to the most up-to-date voter if that is `None`.
     ///
     /// Returns the new leader, which is always known. Requires an operator certificate.
     ///
@@ -106,44 +107,44 @@ impl Client {
     /// Returns [`ClientError::Rejected`] if there is no such voter, or if the leader has kept its role. Returns
     /// [`ClientError::Unknown`] if it has stepped down, but that voter does not lead. Otherwise fails like
     /// [`Client::propose`].
-    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
-        let is_already_leader = to.is_some() && self.members().await?.leader == to;
+    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
+        let is_already_leader = target.is_some() && self.members().await?.leader == target;
         if is_already_leader {
-            return Ok(to);
+            return Ok(target);
         }
-        let client = self.begin_operation().await?;
-        let leader = match client.call(|| Request::HandOver { to }).await? {
+        let operation_client = self.begin_operation().await?;
+        let leader = match operation_client.call(|| Request::HandOver { to: target }).await? {
             // The leader has stepped down without hearing of a successor.
-            Reply::HandedOver { leader: None } => client.members().await?.leader,
+            Reply::HandedOver { leader: None } => operation_client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
             other => return Err(ClientError::unexpected(&other)),
         };
-        match (leader, to) {
+        match (leader, target) {
             (None, _) => Err(ClientError::Unknown(
                 "the leader has stepped down, and no node has taken over".to_owned(),
             )),
-            (Some(leader), Some(to)) if leader != to => {
-                Err(ClientError::Unknown(format!("node {leader} leads instead of node {to}")))
+            (Some(leader), Some(target)) if leader != target => {
+                Err(ClientError::Unknown(format!("node {leader} leads instead of node {target}")))
             }
             (Some(_), _) => Ok(leader),
         }
     }
 
-    /// Repeats a request until the membership shows that it `is_applied`, and returns that membership.
-    async fn change_membership(
+    /// Repeats a request until the membership shows that it `is_in_effect`, and returns that membership.
+    async fn repeat_until_in_effect(
         &self,
         make_request: impl Fn() -> Request + Sync,
-        is_applied: &(dyn Fn(&Members) -> bool + Sync),
+        is_in_effect: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
-        let client = self.begin_operation().await?;
+        let operation_client = self.begin_operation().await?;
         let deadline = Instant::now() + self.request_timeout();
         loop {
-            let members_before = client.members().await?;
-            if is_applied(&members_before) {
+            let members_before = operation_client.members().await?;
+            if is_in_effect(&members_before) {
                 return Ok(members_before);
             }
             // `None` if the leader has accepted the request, although the change may not be complete yet.
-            let rejection = match client.call(&make_request).await {
+            let rejection = match operation_client.call(&make_request).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
@@ -158,8 +159,8 @@ impl Client {
                         | Rejection::OnlyCopy(_)
                 )
             );
-            let members_after = client.members().await?;
-            if is_applied(&members_after) {
+            let members_after = operation_client.members().await?;
+            if is_in_effect(&members_after) {
                 return Ok(members_after);
             }
             match rejection {
@@ -182,11 +183,11 @@ impl Client {
     /// Fails like [`Client::raise_feature_level_to`].
     pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
         self.fail_if_reached(Stage::Stopping).await?;
-        if self.shared.has_transactions.load(Ordering::Relaxed) {
+        if self.shared.has_transactions_level.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.raise_feature_level_to(TRANSACTIONS).await?;
-        self.shared.has_transactions.store(true, Ordering::Relaxed);
+        self.shared.has_transactions_level.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -207,8 +208,8 @@ impl Client {
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
     /// restored from an older backup.
-    pub(super) async fn raise_feature_level_again(&self) -> Result<(), ClientError> {
-        self.shared.has_transactions.store(false, Ordering::Relaxed);
+    pub(super) async fn raise_feature_level_uncached(&self) -> Result<(), ClientError> {
+        self.shared.has_transactions_level.store(false, Ordering::Relaxed);
         self.raise_feature_level().await
     }
 
@@ -219,14 +220,14 @@ impl Client {
         self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
     }
 
-    /// Raises the level with a compare-and-set. `current_level` is a guess, which a refusal corrects.
+    /// Raises the level with a compare-and-set. `expected_level` is a guess, which a refusal corrects.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
-    async fn raise_level_from(&self, mut current_level: u16, target_level: u16) -> Result<(), ClientError> {
+    async fn raise_level_from(&self, mut expected_level: u16, target_level: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.request_timeout();
         // The error of an earlier attempt that may have raised the level.
-        let mut unknown_outcome = None;
+        let mut unknown_outcome_error = None;
         loop {
-            let command = Box::new(Command::SetFeatureLevel { from: current_level, to: target_level });
+            let command = Box::new(Command::SetFeatureLevel { from: expected_level, to: target_level });
             let request = || Request::Propose(Proposal::Metadata(command.clone()));
             let refusal = match self.call(request).await {
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
@@ -246,23 +247,25 @@ impl Client {
                 }
                 // The command is idempotent, so a later answer can settle its outcome.
                 Err(error @ ClientError::Unknown(_)) if Instant::now() < deadline => {
-                    unknown_outcome = Some(error);
+                    unknown_outcome_error = Some(error);
                     self.shared.back_off(deadline).await;
                     continue;
                 }
                 Err(ClientError::Rejected(reason @ Rejection::Unregistered(_))) => {
                     return Err(cannot_raise_error(&reason));
                 }
-                Err(ClientError::Rejected(reason @ Rejection::Forbidden)) if unknown_outcome.is_none() => {
+                Err(ClientError::Rejected(reason @ Rejection::Forbidden))
+                    if unknown_outcome_error.is_none() =>
+                {
                     return Err(cannot_raise_error(&reason));
                 }
-                Err(error) => return Err(unknown_outcome.unwrap_or(error)),
+                Err(error) => return Err(unknown_outcome_error.unwrap_or(error)),
             };
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= target_level => return Ok(()),
                 // The guess was wrong, so retry from the actual level.
-                MetadataRefusal::FeatureLevel { current } if current != current_level => {
-                    current_level = current
+                MetadataRefusal::FeatureLevel { current } if current != expected_level => {
+                    expected_level = current
                 }
                 MetadataRefusal::NodeLacksFeatures { features: LEVEL_UNREPORTED, .. }
                     if self.has_feature_level(target_level).await =>
@@ -288,7 +291,7 @@ fn find_member(members: &Members, node: NodeId) -> Option<&MemberStatus> {
     members.members.iter().find(|member| member.node == node)
 }
 
-fn is_in_effect(members: &Members, step: Step) -> bool {
+fn is_step_in_effect(members: &Members, step: Step) -> bool {
     let role = find_member(members, step.node()).map(|member| member.part);
     match step {
         Step::AddLearner(_) => role.is_some(),

@@ -56,7 +56,7 @@ impl Client {
     /// [`OnlineBackupError`] if the backup fails. The output then lacks its end, so it cannot be restored.
     pub async fn back_up(
         &self,
-        out: &mut (impl AsyncWrite + Unpin),
+        output: &mut (impl AsyncWrite + Unpin),
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
         let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(1);
@@ -64,13 +64,13 @@ impl Client {
             while let Some(bytes) = chunk_receiver.recv().await {
                 let mut unwritten = &bytes[..];
                 while !unwritten.is_empty() {
-                    match poll_fn(|cx| Pin::new(&mut *out).poll_write(cx, unwritten)).await? {
+                    match poll_fn(|cx| Pin::new(&mut *output).poll_write(cx, unwritten)).await? {
                         0 => return Err(io::ErrorKind::WriteZero.into()),
                         written_bytes => unwritten = &unwritten[written_bytes..],
                     }
                 }
             }
-            poll_fn(|cx| Pin::new(&mut *out).poll_flush(cx)).await
+            poll_fn(|cx| Pin::new(&mut *output).poll_flush(cx)).await
         };
         let (report, write_result) =
             tokio::join!(biased; self.unless_closed(self.copy_cluster(chunk_sender, on_gap)), write_output);
@@ -108,7 +108,7 @@ impl Client {
 impl Cluster for Client {
     fn name(&self) -> ClusterName {
         match &self.shared.transport {
-            Transport::Quic(connections) => connections.cluster.clone(),
+            Transport::Quic(connections) => connections.cluster_name.clone(),
             Transport::Simulated(_, credentials) => credentials.identity().cluster.clone(),
         }
     }
@@ -156,11 +156,11 @@ impl Cluster for Client {
 }
 
 impl Copier for Client {
-    fn step(&self, copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
+    fn step(&self, log_copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
         // The set cancels its task when it is dropped.
         let client = self.clone();
         let mut task_set = JoinSet::new();
-        task_set.spawn(async move { copy.into_step(&client, replicas).await });
+        task_set.spawn(async move { log_copy.into_step(&client, replicas).await });
         Box::pin(
             async move { task_set.join_next().await.expect("the set has a task").map_err(io::Error::other) },
         )

@@ -20,7 +20,7 @@ const BUDGET_BYTES: usize = 32 * 1024 * 1024;
 const READ_BYTES_MIN: u32 = 16 * 1024;
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Factor by which a share may exceed the rest of the budget for a read that has not been sent yet.
-const NEW_READ_FACTOR: usize = 1;
+const UNSENT_READ_FACTOR: usize = 1;
 /// Factor by which a share may exceed the rest of the budget for records that have arrived already.
 const ARRIVED_RECORDS_FACTOR: usize = 3;
 
@@ -40,9 +40,9 @@ enum Overdraft {
 
 /// The part of a manager's memory that one reader of any number of partitions uses.
 #[derive(Clone)]
-pub struct MemoryShare(Arc<Share>);
+pub struct MemoryShare(Arc<ShareState>);
 
-struct Share {
+struct ShareState {
     budget: Budget,
     /// Maximum size of a read in bytes: an equal part of the budget for each partition.
     read_bytes_max: u32,
@@ -53,14 +53,14 @@ struct Share {
     /// A decaying maximum of the memory that recent reads have taken.
     recent_read_bytes: AtomicUsize,
     /// A fair lock, which serves as the FIFO queue of the reads that wait for space.
-    waiters: tokio::sync::Mutex<()>,
+    wait_queue: tokio::sync::Mutex<()>,
     /// Wakes the first waiter when a reservation shrinks.
     space_freed: Notify,
 }
 
 /// Bytes of a share, which return to the budget when this is dropped.
 pub struct Reservation {
-    share: Arc<Share>,
+    share: Arc<ShareState>,
     bytes: usize,
     /// Whether this is the one reservation that may exceed the limit of its share.
     holds_overdraft: bool,
@@ -70,13 +70,13 @@ impl Budget {
     pub(super) fn share(&self, partition_count: u32) -> MemoryShare {
         let read_bytes_max =
             (saturating_u32(BUDGET_BYTES) / partition_count.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        MemoryShare(Arc::new(Share {
+        MemoryShare(Arc::new(ShareState {
             budget: self.clone(),
             read_bytes_max,
             reserved_bytes: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
             recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
-            waiters: tokio::sync::Mutex::default(),
+            wait_queue: tokio::sync::Mutex::default(),
             space_freed: Notify::new(),
         }))
     }
@@ -93,7 +93,7 @@ impl MemoryShare {
     }
 
     /// Records the memory that a read has taken. The estimate decays by an eighth with each smaller read.
-    pub(super) fn record_read(&self, bytes: usize) {
+    pub(super) fn update_read_estimate(&self, bytes: usize) {
         let decayed_bytes = self.0.recent_read_bytes.load(Relaxed) / 8 * 7;
         self.0.recent_read_bytes.store(bytes.max(decayed_bytes), Relaxed);
     }
@@ -106,8 +106,8 @@ impl MemoryShare {
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = self.empty_reservation();
         if bytes > 0 {
-            let _queue_position = self.0.waiters.lock().await;
-            while !reservation.try_resize_within(bytes, NEW_READ_FACTOR, Overdraft::Allowed) {
+            let _queue_position = self.0.wait_queue.lock().await;
+            while !reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Allowed) {
                 self.0.space_freed.notified().await;
             }
         }
@@ -116,9 +116,9 @@ impl MemoryShare {
 
     /// Reserves space for reading ahead, unless the share is full or another read waits.
     pub(super) fn try_reserve_prefetch(&self, bytes: usize) -> Option<Reservation> {
-        let _queue_position = self.0.waiters.try_lock().ok()?;
+        let _queue_position = self.0.wait_queue.try_lock().ok()?;
         let mut reservation = self.empty_reservation();
-        let is_reserved = reservation.try_resize_within(bytes, NEW_READ_FACTOR, Overdraft::Forbidden);
+        let is_reserved = reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Forbidden);
         is_reserved.then_some(reservation)
     }
 }
@@ -131,20 +131,26 @@ impl Reservation {
     /// Resizes the reservation for records that have arrived. Returns `false` if there is no space for them.
     pub(super) fn try_resize(&mut self, new_bytes: usize) -> bool {
         // The overdraft belongs to the read that has waited longest.
-        let has_waiters = self.share.waiters.try_lock().is_err();
+        let has_waiters = self.share.wait_queue.try_lock().is_err();
         let overdraft = if has_waiters { Overdraft::Forbidden } else { Overdraft::Allowed };
         self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, overdraft)
     }
 
     /// Resizes the reservation, and returns whether it has.
     ///
-    /// The share may grow to `factor` times the free bytes of the budget. Beyond that, the reservation needs the overdraft.
-    fn try_resize_within(&mut self, new_bytes: usize, factor: usize, overdraft: Overdraft) -> bool {
+    /// The share may grow to `free_bytes_factor` times the free bytes of the budget. Beyond that, the reservation needs the overdraft.
+    fn try_resize_within(
+        &mut self,
+        new_bytes: usize,
+        free_bytes_factor: usize,
+        overdraft: Overdraft,
+    ) -> bool {
         let share = &self.share;
         let mut budget_used_bytes = lock(&share.budget.used_bytes);
-        let new_total_bytes = *budget_used_bytes - self.bytes + new_bytes;
+        let new_used_bytes = *budget_used_bytes - self.bytes + new_bytes;
         let new_share_bytes = share.reserved_bytes.load(Relaxed) - self.bytes + new_bytes;
-        let fits = new_bytes <= self.bytes || new_share_bytes <= factor * free_bytes(new_total_bytes);
+        let fits =
+            new_bytes <= self.bytes || new_share_bytes <= free_bytes_factor * free_bytes(new_used_bytes);
         if !fits && !self.holds_overdraft {
             if overdraft == Overdraft::Forbidden {
                 return false;
@@ -159,7 +165,7 @@ impl Reservation {
             self.holds_overdraft = false;
             share.is_overdrawn.store(false, Relaxed);
         }
-        *budget_used_bytes = new_total_bytes;
+        *budget_used_bytes = new_used_bytes;
         share.reserved_bytes.store(new_share_bytes, Relaxed);
         let has_shrunk = new_bytes < self.bytes;
         self.bytes = new_bytes;

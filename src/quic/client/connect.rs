@@ -39,10 +39,10 @@ impl Client {
             return Err(EndpointError::NoAddress);
         }
         let timeouts = Timeouts::of_client(config.timeout);
-        let (endpoint, reloadable) =
+        let (endpoint, reloadable_endpoint) =
             endpoint::open_with(environment, credentials, &EndpointRole::Client, timeouts)?;
         let reloader = CertificateReloader::default();
-        reloader.add(reloadable);
+        reloader.add(reloadable_endpoint);
         let connections =
             Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, reloader.clone());
         Ok(Client::with_transport(
@@ -70,11 +70,11 @@ impl Client {
         transport: Transport,
         reloader: CertificateReloader,
         config: ClientConfig,
-        entropy: Seed,
+        seed: Seed,
     ) -> Client {
         let shared = Shared {
             local_node: OnceLock::new(),
-            has_transactions: AtomicBool::new(false),
+            has_transactions_level: AtomicBool::new(false),
             has_store: AtomicBool::new(false),
             #[cfg(feature = "config-base")]
             tasks: Mutex::default(),
@@ -83,7 +83,7 @@ impl Client {
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
             next_discovery_at_ns: AtomicU64::new(0),
-            rng: Mutex::new(entropy.stream("client backoff", 0)),
+            rng: Mutex::new(seed.stream("client backoff", 0)),
             lifecycle: Lifecycle::default(),
         };
         let request_timeout = config.timeout.min(TIMEOUT_MAX);

@@ -42,11 +42,11 @@ pub(super) struct Connections {
     reloader: CertificateReloader,
     /// Increases whenever the client's certificate is replaced.
     certificate_generation: Signal<u64>,
-    pub(super) cluster: ClusterName,
+    pub(super) cluster_name: ClusterName,
     /// What a dial knows about the cluster: its lineage, and the listening address of the node on this host.
     pub(super) expectations: Mutex<Expectations>,
-    node_connections: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
-    /// The last failed dial of each address that was not reached since. Unlike `node_connections`, it is readable during a dial.
+    slots: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
+    /// The last failed dial of each address that was not reached since. Unlike `slots`, it is readable during a dial.
     failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
 
@@ -63,9 +63,9 @@ impl Connections {
             endpoint: Mutex::new(Some(endpoint)),
             socket,
             initial_credentials: credentials.clone(),
-            cluster: credentials.identity().cluster.clone(),
+            cluster_name: credentials.identity().cluster.clone(),
             expectations: Mutex::default(),
-            node_connections: Mutex::default(),
+            slots: Mutex::default(),
             failed_dials: Arc::default(),
         }
     }
@@ -85,7 +85,7 @@ impl Connections {
 
     /// Makes the next request to an address open a new connection.
     pub(super) fn forget(&self, address: &PeerName) {
-        lock(&self.node_connections).remove(address);
+        lock(&self.slots).remove(address);
     }
 
     /// Closes all connections. Only the first call returns the endpoint.
@@ -93,32 +93,32 @@ impl Connections {
         let endpoint = lock(&self.endpoint).take()?;
         let error_code = VarInt::from_u32(0);
         endpoint.close(error_code, CLOSED_REASON.as_bytes());
-        lock(&self.node_connections).clear();
+        lock(&self.slots).clear();
         Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
 
     /// Sends a request on a stream, and waits for its reply.
     pub(super) async fn request(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
-        let outcome = stream.request(request).await;
-        let is_refused = match &outcome {
+        let result = stream.request(request).await;
+        let is_refused = match &result {
             Ok(Reply::Rejected(Rejection::Denied(reason))) => DenialKind::of(reason) == DenialKind::Revoked,
             Err(Failure::Refused(_)) => true,
             Ok(_) | Err(_) => false,
         };
         if is_refused {
-            Box::pin(self.check_certificate_is_current(stream.certificate_generation())).await?;
+            Box::pin(self.reload_refused_certificate(stream.certificate_generation())).await?;
         }
-        outcome
+        result
     }
 
     /// Reloads the certificate after a node has refused this generation of it.
     ///
     /// If the certificate has been replaced, this fails with [`Failure::NotSent`], so that the request is retried with the new one.
-    async fn check_certificate_is_current(&self, generation: u64) -> Result<(), Failure> {
-        if self.certificate_generation.get() == generation {
+    async fn reload_refused_certificate(&self, refused_generation: u64) -> Result<(), Failure> {
+        if self.certificate_generation.get() == refused_generation {
             self.reloader.refresh().await;
         }
-        if self.certificate_generation.get() == generation {
+        if self.certificate_generation.get() == refused_generation {
             return Ok(());
         }
         Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))
@@ -151,42 +151,42 @@ impl Connections {
         deadline: Instant,
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
-        let slot = Arc::clone(lock(&self.node_connections).entry(address.clone()).or_default());
+        let slot = Arc::clone(lock(&self.slots).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();
-        let not_connected = |_| Failure::NotSent(self.not_connected_reason(address));
+        let not_connected_failure = |_| Failure::NotSent(self.not_connected_reason(address));
         let failed_dial =
-            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected)?.failed_dial();
+            timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?.failed_dial();
         if let Some(failed_dial) = failed_dial
             && let Some(refusal) = failed_dial.refusal(generation, requested_at)
         {
-            self.check_certificate_is_current(generation).await?;
+            self.reload_refused_certificate(generation).await?;
             // A new certificate ends the wait for the next dial.
-            let renewal = self
+            let certificate_replaced = self
                 .certificate_generation
                 .wait_for(|current_generation| (current_generation != generation).then_some(()));
-            let is_renewed = timeout_at(refusal.redial_at.min(deadline), renewal).await.is_ok();
-            if !is_renewed && refusal.redial_at >= deadline {
+            let is_replaced = timeout_at(refusal.redial_at.min(deadline), certificate_replaced).await.is_ok();
+            if !is_replaced && refusal.redial_at >= deadline {
                 return Err(refusal.error.into());
             }
             connect_deadline = deadline;
         }
-        let stream =
+        let stream_result =
             timeout_at(connect_deadline, self.stream_or_dial(slot, address, requested_at, stream_kind))
                 .await
-                .map_err(not_connected)?;
-        if matches!(stream, Err(Failure::Refused(_))) {
-            self.check_certificate_is_current(generation).await?;
+                .map_err(not_connected_failure)?;
+        if matches!(stream_result, Err(Failure::Refused(_))) {
+            self.reload_refused_certificate(generation).await?;
         }
-        stream
+        stream_result
     }
 
     /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
-    pub(super) fn denial(&self, nodes: &Nodes) -> Option<ClientError> {
+    pub(super) fn majority_refusal(&self, nodes: &Nodes) -> Option<ClientError> {
         let now = Instant::now();
         let generation = self.certificate_generation.get();
         let mut refusal_reasons = SortedMap::new();
-        for (address, slot) in lock(&self.node_connections).iter() {
+        for (address, slot) in lock(&self.slots).iter() {
             let failed_dial = match slot.try_lock() {
                 Ok(node_connection) => node_connection.failed_dial(),
                 // A dial in progress holds the lock.
@@ -211,8 +211,8 @@ impl Connections {
         address: &PeerName,
         stream_kind: StreamKind,
     ) -> Option<RequestStream> {
-        let node_connections = lock(&self.node_connections);
-        let node_connection = node_connections.get(address)?.try_lock().ok()?;
+        let slots = lock(&self.slots);
+        let node_connection = slots.get(address)?.try_lock().ok()?;
         let stream = match stream_kind {
             StreamKind::Requests => node_connection.main_stream.as_ref(),
             // Each long poll picks the least loaded stream.
@@ -226,8 +226,8 @@ impl Connections {
     ///
     /// Such a connection closes when its requests have been answered. The next request resolves the name again.
     pub(super) fn drop_stale_connections(&self, members: &Members) {
-        let mut node_connections = lock(&self.node_connections);
-        node_connections.retain(|address, slot| {
+        let mut slots = lock(&self.slots);
+        slots.retain(|address, slot| {
             // An address that is being dialled, or at which no node has answered yet, is kept.
             let Ok(node_connection) = slot.try_lock() else { return true };
             let Some(connected_node) = node_connection.node else { return true };
@@ -239,7 +239,7 @@ impl Connections {
     /// Returns the certificate that the node at this address presents to a new connection.
     pub(super) async fn certificate_at(&self, address: &PeerName) -> Option<CertificateId> {
         let expectations = lock(&self.expectations).clone();
-        let connection = expectations.dial(&self.endpoint()?, address, &self.cluster).await.ok()?;
+        let connection = expectations.dial(&self.endpoint()?, address, &self.cluster_name).await.ok()?;
         sender_of(&connection)?.certificate
     }
 
@@ -279,20 +279,20 @@ impl Connections {
         let dialer = Dialer {
             endpoint: self.endpoint().ok_or_else(|| Failure::NotSent(CLOSED_REASON.to_owned()))?,
             address: address.clone(),
-            cluster: self.cluster.clone(),
+            cluster: self.cluster_name.clone(),
             expectations: lock(&self.expectations).clone(),
         };
         let failed_dials = Arc::clone(&self.failed_dials);
         let address = address.clone();
-        let publish_last_failure = move |node_connection: &NodeConnection| match node_connection.failed_dial()
+        let update_failed_dials = move |node_connection: &NodeConnection| match node_connection.failed_dial()
         {
             Some(failed_dial) => lock(&failed_dials).insert(address.clone(), failed_dial),
             None => lock(&failed_dials).remove(&address),
         };
-        publish_last_failure(&node_connection);
+        update_failed_dials(&node_connection);
         let dial_task = tokio::spawn(async move {
             let dial_result = dialer.dial(&mut node_connection).await;
-            publish_last_failure(&node_connection);
+            update_failed_dials(&node_connection);
             node_connection.stream_for(stream_kind, dial_result?).await
         });
         dial_task.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))

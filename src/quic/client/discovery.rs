@@ -24,13 +24,13 @@ impl Client {
     pub(super) fn discover_members_if_due(&self, now: time::Instant, address: &PeerName) {
         let next_discovery_at_ns = &self.shared.next_discovery_at_ns;
         let due_at_ns = next_discovery_at_ns.load(Ordering::Relaxed);
-        let following_due_at_ns = (now + DISCOVERY_INTERVAL).as_nanos();
+        let next_due_at_ns = (now + DISCOVERY_INTERVAL).as_nanos();
         if now.as_nanos() < due_at_ns {
             return;
         }
         // Of several concurrent callers, only the one that advances the time sends the request.
         let is_claimed = next_discovery_at_ns
-            .compare_exchange(due_at_ns, following_due_at_ns, Ordering::Relaxed, Ordering::Relaxed)
+            .compare_exchange(due_at_ns, next_due_at_ns, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok();
         if !is_claimed {
             return;

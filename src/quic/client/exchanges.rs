@@ -50,7 +50,7 @@ pub(super) struct Link {
 struct LinkState {
     channel: Channel,
     /// The caller of each request in the channel, by the tag that the channel has given it.
-    callers: SortedMap<u64, oneshot::Sender<Outcome>>,
+    outcome_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
     /// Time at which the node has last sent records.
     last_progress_at: Option<Instant>,
 }
@@ -58,7 +58,7 @@ struct LinkState {
 /// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
 pub(super) struct PendingOutcome {
     link: Arc<Link>,
-    outcome: oneshot::Receiver<Outcome>,
+    outcome_receiver: oneshot::Receiver<Outcome>,
     /// `None` once the request has an outcome or is withdrawn.
     delivery: Option<Delivery>,
 }
@@ -81,7 +81,8 @@ impl Exchanges {
         let mut links = lock(&self.links);
         let start_link = || {
             let channel = Channel::new(direction, self.client.random_stream("exchanges"));
-            let state = Mutex::new(LinkState { channel, callers: SortedMap::new(), last_progress_at: None });
+            let state =
+                Mutex::new(LinkState { channel, outcome_senders: SortedMap::new(), last_progress_at: None });
             let link = Arc::new(Link { state, task_wakeup: Notify::new() });
             let task = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
             RunningLink { link, task: self.client.spawn(&self.runtime, task) }
@@ -99,15 +100,16 @@ impl Exchanges {
     pub(super) fn send(
         &self,
         address: &PeerName,
-        addressed: Addressed,
+        addressed_question: Addressed,
         payload: Option<Payload>,
         is_standalone: bool,
     ) -> PendingOutcome {
-        let direction = if addressed.question.is_of_producer() { Direction::Write } else { Direction::Read };
+        let direction =
+            if addressed_question.question.is_of_producer() { Direction::Write } else { Direction::Read };
         let link = self.link(direction, address);
-        let (caller, outcome) = oneshot::channel();
+        let (outcome_sender, outcome_receiver) = oneshot::channel();
         let delivery = if is_standalone {
-            let Addressed { partition, epoch, mut question } = addressed;
+            let Addressed { partition, epoch, mut question } = addressed_question;
             if let Some(payload) = payload {
                 payload.fill(&mut question);
             }
@@ -119,17 +121,17 @@ impl Exchanges {
                 let result = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
                 // Only the reply to an exchange names its cluster.
                 let cluster = None;
-                lock(&link.state).deliver(caller, (cluster, result));
+                lock(&link.state).deliver(outcome_sender, (cluster, result));
             });
             Delivery::Standalone(task.abort_handle())
         } else {
             let mut state = lock(&link.state);
-            let tag = state.channel.submit(addressed, payload);
-            state.callers.insert(tag, caller);
+            let tag = state.channel.submit(addressed_question, payload);
+            state.outcome_senders.insert(tag, outcome_sender);
             link.task_wakeup.notify_one();
             Delivery::InExchange { tag }
         };
-        PendingOutcome { link, outcome, delivery: Some(delivery) }
+        PendingOutcome { link, outcome_receiver, delivery: Some(delivery) }
     }
 }
 
@@ -142,14 +144,14 @@ impl Drop for Exchanges {
 }
 
 impl LinkState {
-    fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
+    fn deliver(&mut self, outcome_sender: oneshot::Sender<Outcome>, outcome: Outcome) {
         let (_, result) = &outcome;
         let has_records = result.as_ref().is_ok_and(|reply| reply.bulk() > 0);
         if has_records {
             self.last_progress_at = Some(Instant::now());
         }
         // The caller may have given up.
-        let _ = caller.send(outcome);
+        let _ = outcome_sender.send(outcome);
     }
 }
 
@@ -173,7 +175,7 @@ impl Link {
             let mut has_just_connected = false;
             tokio::select! {
                 biased;
-                Some(Ok((exchange_number, outcome))) = exchanges_in_flight.join_next() => self.on_exchange_outcome(&client, exchange_number, outcome),
+                Some(Ok((exchange_number, exchange_result))) = exchanges_in_flight.join_next() => self.on_exchange_result(&client, exchange_number, exchange_result),
                 dial_result = wait_or_forever(pending_dial.as_mut()) => {
                     pending_dial = None;
                     match dial_result {
@@ -199,16 +201,16 @@ impl Link {
                 let task_client = client.clone();
                 let address = address.clone();
                 let mut exchange = Box::pin(async move {
-                    let outcome =
+                    let exchange_result =
                         task_client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
-                    (exchange_number, outcome)
+                    (exchange_number, exchange_result)
                 });
                 // Polling once here queues the requests on their stream in order. Spawned tasks might start in another order.
                 let first_poll =
                     core::future::poll_fn(|context| Poll::Ready(exchange.as_mut().poll(context))).await;
                 match first_poll {
-                    Poll::Ready((exchange_number, outcome)) => {
-                        self.on_exchange_outcome(&client, exchange_number, outcome)
+                    Poll::Ready((exchange_number, exchange_result)) => {
+                        self.on_exchange_result(&client, exchange_number, exchange_result)
                     }
                     Poll::Pending => {
                         exchanges_in_flight.spawn(exchange);
@@ -218,8 +220,13 @@ impl Link {
         }
     }
 
-    fn on_exchange_outcome(&self, client: &Client, exchange_number: u64, outcome: Result<Reply, Failure>) {
-        self.update_channel(|channel| channel.answered(client.now(), exchange_number, outcome));
+    fn on_exchange_result(
+        &self,
+        client: &Client,
+        exchange_number: u64,
+        exchange_result: Result<Reply, Failure>,
+    ) {
+        self.update_channel(|channel| channel.answered(client.now(), exchange_number, exchange_result));
     }
 
     /// Changes the channel, and passes the outcomes to their callers.
@@ -227,8 +234,8 @@ impl Link {
         let mut state = lock(&self.state);
         update(&mut state.channel);
         while let Some((tag, outcome)) = state.channel.poll() {
-            if let Some(caller) = state.callers.remove(&tag) {
-                state.deliver(caller, outcome);
+            if let Some(outcome_sender) = state.outcome_senders.remove(&tag) {
+                state.deliver(outcome_sender, outcome);
             }
         }
     }
@@ -249,7 +256,7 @@ async fn sleep_until_or_forever(client: &Client, deadline: Option<time::Instant>
 
 impl PendingOutcome {
     /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns `false` if it was sent.
-    pub(super) fn keep_last(&self, kept_count: usize) -> bool {
+    pub(super) fn keep_last_records(&self, kept_count: usize) -> bool {
         let Some(Delivery::InExchange { tag }) = self.delivery else { return false };
         let mut state = lock(&self.link.state);
         let Some(payload) = state.channel.unsent_payload(tag) else { return false };
@@ -259,7 +266,7 @@ impl PendingOutcome {
 
     /// Takes the outcome, if it has arrived.
     pub(super) fn take_outcome(&mut self) -> Option<Outcome> {
-        let outcome = self.outcome.try_recv().ok()?;
+        let outcome = self.outcome_receiver.try_recv().ok()?;
         self.delivery = None;
         Some(outcome)
     }
@@ -269,7 +276,7 @@ impl PendingOutcome {
         match self.delivery.take() {
             Some(Delivery::InExchange { tag }) => {
                 let mut state = lock(&self.link.state);
-                state.callers.remove(&tag);
+                state.outcome_senders.remove(&tag);
                 state.channel.withdraw(tag)
             }
             Some(Delivery::Standalone(task)) => {
@@ -285,7 +292,7 @@ impl Future for PendingOutcome {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        let received = core::task::ready!(Pin::new(&mut self.outcome).poll(context));
+        let received = core::task::ready!(Pin::new(&mut self.outcome_receiver).poll(context));
         self.delivery = None;
         let runtime_stopped = |_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())));
         Poll::Ready(received.unwrap_or_else(runtime_stopped))

@@ -38,16 +38,16 @@ impl Expectations {
         &self,
         endpoint: &Endpoint,
         address: &PeerName,
-        cluster: &ClusterName,
+        cluster_name: &ClusterName,
     ) -> Result<Connection, DialError> {
         let local_address = match &self.local_address {
             Some(local_address) if local_address.advertised == *address => local_address,
-            Some(_) | None => return dial(endpoint, address, cluster).await,
+            Some(_) | None => return dial(endpoint, address, cluster_name).await,
         };
         // If both dials fail, the first of them has replaced this placeholder.
         let mut advertised_error = DialError::from(String::new());
         let dial_advertised = async {
-            match dial(endpoint, address, cluster).await {
+            match dial(endpoint, address, cluster_name).await {
                 Ok(connection) => Some(connection),
                 Err(error) => {
                     advertised_error = error;
@@ -57,8 +57,8 @@ impl Expectations {
         };
         let dial_listening = async {
             sleep(ADVERTISED_HEAD_START).await;
-            let connection = dial(endpoint, &local_address.listening, cluster).await.ok()?;
-            let identity = identify(&connection, cluster).ok()?;
+            let connection = dial(endpoint, &local_address.listening, cluster_name).await.ok()?;
+            let identity = identify(&connection, cluster_name).ok()?;
             let is_expected_node = identity.caller == Caller::Node(local_address.node);
             is_expected_node.then_some(connection)
         };
@@ -72,7 +72,7 @@ impl Expectations {
     }
 
     /// Checks that a node serves a new connection, and has the expected lineage. A node that does not know its own yet passes.
-    pub(super) async fn check(&self, stream: &RequestStream) -> Result<(), DialError> {
+    pub(super) async fn check_node(&self, stream: &RequestStream) -> Result<(), DialError> {
         let node_lineage = match timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await {
             Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
                 return Err(rejection.to_string().into());

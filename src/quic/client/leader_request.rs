@@ -511,7 +511,7 @@ impl LeaderRequest {
         let failure_reason = self.call.failure_without_effect()?;
         match &self.state {
             State::Waiting(pending_outcome) => {
-                let is_unsent = pending_outcome.keep_last(kept_count);
+                let is_unsent = pending_outcome.keep_last_records(kept_count);
                 if !is_unsent {
                     return None;
                 }

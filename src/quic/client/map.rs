@@ -176,7 +176,7 @@ impl Client {
         let command = self.namespace.transaction(transaction.clone()).encode();
         let mut result = decode_transacted(self.propose(command.clone()).await?)?;
         if result.is_none() {
-            self.raise_feature_level_again().await?;
+            self.raise_feature_level_uncached().await?;
             result = decode_transacted(self.propose(command).await?)?;
         }
         Ok(self.namespace.transacted(require_support(result)?))
@@ -214,7 +214,7 @@ impl ClientSession {
         if let Some(result) = decode_transacted(self.propose(command.clone()).await?)? {
             return Ok(result);
         }
-        self.client().raise_feature_level_again().await?;
+        self.client().raise_feature_level_uncached().await?;
         require_support(decode_transacted(self.propose(command).await?)?)
     }
 }

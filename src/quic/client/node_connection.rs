@@ -241,7 +241,7 @@ impl Dialer {
         let stream = RequestStream::open(connection, trusted_peer, generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
             // This sends the first request, which asks for the node's lineage.
-            expectations.check(&stream).await?;
+            expectations.check_node(&stream).await?;
         }
         Ok((node, stream))
     }

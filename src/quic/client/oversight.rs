@@ -100,7 +100,7 @@ impl Client {
         let ids: Vec<LogIndex> =
             client.read_session_table(selector).await?.iter().map(|session| session.id).collect();
         for chunk in ids.chunks(SESSIONS_PER_PAGE) {
-            client.change_access(ACCESS_CHANGES, Request::end_sessions(chunk.to_vec(), release)).await?;
+            client.send_access_change(ACCESS_CHANGES, Request::end_sessions(chunk.to_vec(), release)).await?;
             if matches!(release, Release::UnsafeImmediate)
                 && let Some(last_id) = chunk.last()
             {

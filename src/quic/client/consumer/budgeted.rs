@@ -37,11 +37,11 @@ impl Consumer {
         self.check_open().await?;
         self.pending_skip = None;
         let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
-        let is_size_known = self.last_read_bytes > 0;
+        let has_read_records = self.last_read_bytes > 0;
         // An idle partition reserves nothing until its records arrive.
         let mut needed_bytes = if !has_backlog {
             0
-        } else if is_size_known {
+        } else if has_read_records {
             self.last_read_bytes
         } else {
             share.expected_read_bytes()
@@ -49,12 +49,12 @@ impl Consumer {
         loop {
             let mut reservation = share.reserve(needed_bytes).await;
             let reader_before_read = self.reader.clone();
-            let records = self.read_reserved(&mut reservation, wait).await?;
+            let records = self.read_releasing_on_stall(&mut reservation, wait).await?;
             needed_bytes = records
                 .iter()
                 .map(|consumed| size_of::<Consumed>() + records::length(&consumed.record))
                 .sum();
-            share.record_read(needed_bytes);
+            share.update_read_estimate(needed_bytes);
             if reservation.try_resize(needed_bytes) {
                 self.last_read_bytes = needed_bytes;
                 return Ok((records, reservation));
@@ -81,9 +81,9 @@ impl Consumer {
         // If there is a record at the offset, the answer has a batch without records.
         let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
-        let mut request = fetcher::begin_read(&self.target, ExpectedLog::default(), question);
-        fetcher::wait_for_read(&self.target, &mut request).await?;
-        match request.into_outcome().result {
+        let mut leader_request = fetcher::begin_read(&self.target, ExpectedLog::default(), question);
+        fetcher::wait_for_read(&self.target, &mut leader_request).await?;
+        match leader_request.into_outcome().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
             Err(Unanswered::Refused(PartitionRequestError::OutOfRange { start, end })) => {
                 // A consumer without an offset starts at the start of the log.
@@ -96,7 +96,7 @@ impl Consumer {
     }
 
     /// Reads records, and releases the reservation if the node stalls.
-    async fn read_reserved(
+    async fn read_releasing_on_stall(
         &mut self,
         reservation: &mut Reservation,
         wait: Duration,

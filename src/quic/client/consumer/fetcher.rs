@@ -74,7 +74,7 @@ fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
 }
 
 /// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
-fn can_stand_in_for(earlier_question: &Question, question: &Question) -> bool {
+fn can_reuse(earlier_question: &Question, question: &Question) -> bool {
     let Some(earlier_read) = earlier_question.consume() else { return false };
     let Some(read) = question.consume() else { return false };
     discriminant(earlier_question) == discriminant(question)
@@ -106,7 +106,7 @@ impl Fetcher {
         }
         self.prefetches.clear();
         if let Some(earlier_request) = &mut self.current_request
-            && can_stand_in_for(earlier_request.question(), &question)
+            && can_reuse(earlier_request.question(), &question)
         {
             wait_for_read(target, earlier_request).await?;
             // Records stay valid, but an error or an empty answer may be out of date.
@@ -168,8 +168,8 @@ impl Fetcher {
         last_batches: &[Batch],
         high_watermark: Offset,
     ) {
-        let Some(read_end) = last_batches.last().map(Batch::end) else { return };
-        if read_end >= high_watermark {
+        let Some(fetched_end_offset) = last_batches.last().map(Batch::end) else { return };
+        if fetched_end_offset >= high_watermark {
             return;
         }
         let link = target.manager.exchanges().link(Direction::Read, &route.address);
@@ -183,13 +183,15 @@ impl Fetcher {
         let batches_per_range = (chunk_bytes / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
         let range_bytes = batches_per_range * mean_batch_bytes;
         let records_per_range = to_u64(batches_per_range) * mean_batch_records;
-        let mut range_start = self.prefetches.back().map_or(read_end, |prefetch| prefetch.end.max(read_end));
+        let mut range_start = self
+            .prefetches
+            .back()
+            .map_or(fetched_end_offset, |prefetch| prefetch.end.max(fetched_end_offset));
         let mut prefetched_bytes: usize =
             self.prefetches.iter().map(|prefetch| prefetch.reservation.bytes()).sum();
         while range_start < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
-            let is_window_filled =
-                prefetched_bytes >= window_bytes && self.prefetches.len() >= PREFETCHES_MIN;
-            if is_window_filled || !link.can_read_ahead() {
+            let is_window_full = prefetched_bytes >= window_bytes && self.prefetches.len() >= PREFETCHES_MIN;
+            if is_window_full || !link.can_read_ahead() {
                 break;
             }
             let Some(reservation) = share.try_reserve_prefetch(range_bytes) else { break };

@@ -16,7 +16,7 @@ use crate::quic::PartitionManager;
 use crate::quic::client::leader_request::{ExpectedLog, RequestOutcome};
 
 /// Time for which a search waits until a new leader knows that a record is committed.
-const SEARCH_WAIT: Duration = Duration::from_secs(3);
+const HIGH_WATERMARK_WAIT: Duration = Duration::from_secs(3);
 
 impl PartitionManager {
     /// Deletes the records before a position for all consumers, and returns the new start of the log.
@@ -77,12 +77,12 @@ impl Consumer {
         let earliest_timestamp = WallSeconds(time.0.saturating_sub(1));
         // The feature level of batch fencing also adds `Search`, with which the leader narrows the range to bisect.
         let can_search = self.target.manager.supports_batch_fencing();
-        let log_range = if can_search {
+        let search_range = if can_search {
             offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
         } else {
             self.offsets().await?
         };
-        self.bisect(log_range, |batch| earliest_timestamp <= batch.time).await
+        self.bisect(search_range, |batch| earliest_timestamp <= batch.time).await
     }
 
     /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
@@ -103,15 +103,19 @@ impl Consumer {
 
     async fn bisect(
         &mut self,
-        log_range: Offsets,
+        search_range: Offsets,
         mut is_late_enough: impl FnMut(&Batch) -> bool,
     ) -> Result<Offset, ConsumeFailure> {
-        let mut low = log_range.start;
-        let mut high = log_range.high_watermark;
+        let mut low = search_range.start;
+        let mut high = search_range.high_watermark;
         while low < high {
             let middle = Offset::new(low.value().midpoint(high.value()));
-            let consume =
-                Consume { from: middle, bytes: ONE_BATCH_BYTES, wait: SEARCH_WAIT, from_anybody: false };
+            let consume = Consume {
+                from: middle,
+                bytes: ONE_BATCH_BYTES,
+                wait: HIGH_WATERMARK_WAIT,
+                from_anybody: false,
+            };
             match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                     if is_late_enough(&batches[0]) {
@@ -120,7 +124,7 @@ impl Consumer {
                         low = batches[0].end().max(middle.next());
                     }
                 }
-                Ok(_) => return Err(not_available_error()),
+                Ok(_) => return Err(high_watermark_unknown_error()),
                 // The start of the log was deleted during the search.
                 Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
                     if middle < start =>
@@ -157,8 +161,8 @@ impl Consumer {
         let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
         let deadline = client.now() + client.request_timeout();
         // Only the leader against whose log the position was validated may delete. `None` allows any leader.
-        let mut epoch = match self.reader.checked_in() {
-            Some(epoch) => Some(epoch),
+        let mut validated_epoch = match self.reader.checked_in() {
+            Some(validated_epoch) => Some(validated_epoch),
             None => self.validate_position().await?,
         };
         // From here on, an attempt may have deleted the records. `TooLate` tells the caller so, and `Closed` would not.
@@ -170,12 +174,12 @@ impl Consumer {
             }
         };
         loop {
-            match self.request_in_epoch(epoch, Question::Delete(offset)).await {
+            match self.request_in_epoch(validated_epoch, Question::Delete(offset)).await {
                 Err(ConsumeFailure::Refused(fenced_error @ PartitionRequestError::EpochFenced { .. })) => {
                     if client.now() >= deadline {
                         return Err(ConsumeFailure::TooLate(fenced_error.to_string()));
                     }
-                    epoch = self.validate_position().await.map_err(map_closed_to_timeout)?;
+                    validated_epoch = self.validate_position().await.map_err(map_closed_to_timeout)?;
                 }
                 result => {
                     let answer = result.map_err(map_closed_to_timeout)?;
@@ -200,8 +204,8 @@ impl Consumer {
         let mut scratch_consumer =
             Consumer::resume(self.target.manager.clone(), &self.target.topic, position);
         while !scratch_consumer.is_checked() {
-            match scratch_consumer.read_step(ONE_BATCH_BYTES, SEARCH_WAIT, decode_whole_batch).await {
-                Ok(Some(_)) if !scratch_consumer.is_checked() => return Err(not_available_error()),
+            match scratch_consumer.read_step(ONE_BATCH_BYTES, HIGH_WATERMARK_WAIT, decode_whole_batch).await {
+                Ok(Some(_)) if !scratch_consumer.is_checked() => return Err(high_watermark_unknown_error()),
                 Ok(_) => {}
                 Err(failure) => match scratch_consumer.pending_skip.take() {
                     // The log starts after the position, so the records before it are gone already.
@@ -229,7 +233,7 @@ impl Consumer {
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
         self.check_open().await?;
-        let expected_partition = self.known_partition();
+        let expected_partition = self.known_partition_id();
         let expected_log = ExpectedLog { partition: expected_partition, epoch };
         if let Ok(route) = self.target.route()
             && expected_partition.is_some_and(|partition| partition != route.partition)
@@ -240,11 +244,11 @@ impl Consumer {
         let mut request = fetcher::begin_read(&self.target, expected_log, question);
         fetcher::wait_for_read(&self.target, &mut request).await?;
         let outcome = request.into_outcome();
-        if self.has_found_replacement(&outcome) {
+        if self.is_from_other_topic_or_cluster(&outcome) {
             self.pending_skip = Some(PendingSkip::to_new_topic());
             return Err(PartitionError::TopicReplaced(self.target.topic.clone()).into());
         }
-        if is_answered(&outcome)
+        if has_leader_answered(&outcome)
             && let Some(route) = &outcome.route
         {
             self.partition_id = Some(route.partition);
@@ -253,13 +257,15 @@ impl Consumer {
     }
 
     /// Returns whether a request has found another topic or another cluster than the consumer knows.
-    fn has_found_replacement(&self, outcome: &RequestOutcome) -> bool {
-        if !is_answered(outcome) {
+    fn is_from_other_topic_or_cluster(&self, outcome: &RequestOutcome) -> bool {
+        if !has_leader_answered(outcome) {
             return matches!(outcome.result, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))));
         }
-        let Some(expected_cluster) = self.position().and_then(RecordPosition::cluster) else { return false };
+        let Some(expected_cluster_id) = self.position().and_then(RecordPosition::cluster) else {
+            return false;
+        };
         match outcome.cluster {
-            Some(cluster) => cluster != expected_cluster,
+            Some(cluster_id) => cluster_id != expected_cluster_id,
             // The position has a cluster ID, so it cannot come from a cluster below the feature level that introduces IDs.
             None => !self.target.manager.supports_exchanges(),
         }
@@ -267,11 +273,11 @@ impl Consumer {
 }
 
 /// Returns whether a leader has answered, even if with a refusal.
-fn is_answered(outcome: &RequestOutcome) -> bool {
+fn has_leader_answered(outcome: &RequestOutcome) -> bool {
     matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_)))
 }
 
-fn not_available_error() -> ConsumeFailure {
+fn high_watermark_unknown_error() -> ConsumeFailure {
     ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string())
 }
 

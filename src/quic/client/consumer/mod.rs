@@ -205,19 +205,19 @@ impl Consumer {
     /// Creates a consumer for the partition with this number. It sends no request until the first read.
     #[must_use]
     pub fn new(
-        partitions: Arc<PartitionManager>,
+        manager: Arc<PartitionManager>,
         topic: impl Into<String>,
         partition: u32,
-        from: StartAt,
+        start: StartAt,
     ) -> Consumer {
         Consumer {
-            memory_share: partitions.memory_share(1),
+            memory_share: manager.memory_share(1),
             last_read_bytes: 0,
-            target: TargetPartition { manager: partitions, topic: topic.into(), number: partition },
+            target: TargetPartition { manager, topic: topic.into(), number: partition },
             fetcher: Fetcher::default(),
             high_watermark: Offset::default(),
             partition_id: None,
-            reader: Reader::new(from),
+            reader: Reader::new(start),
             pending_skip: None,
         }
     }
@@ -225,11 +225,11 @@ impl Consumer {
     /// Creates a consumer that continues at a saved [position](Consumer::position).
     #[must_use]
     pub fn resume(
-        partitions: Arc<PartitionManager>,
+        manager: Arc<PartitionManager>,
         topic: impl Into<String>,
         position: RecordPosition,
     ) -> Consumer {
-        let consumer = Consumer::new(partitions, topic, position.partition().number, StartAt::Earliest);
+        let consumer = Consumer::new(manager, topic, position.partition().number, StartAt::Earliest);
         Consumer { reader: Reader::resume(position), ..consumer }
     }
 
@@ -265,8 +265,8 @@ impl Consumer {
     /// Moves the consumer to another position.
     ///
     /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
-    pub fn seek(&mut self, to: StartAt) {
-        self.reader = Reader::new(to);
+    pub fn seek(&mut self, start: StartAt) {
+        self.reader = Reader::new(start);
         self.high_watermark = Offset::default();
         self.partition_id = None;
         self.pending_skip = None;
@@ -331,7 +331,7 @@ impl Consumer {
     }
 
     /// Returns the ID of the partition: from the position if there is one, and otherwise from the last answer.
-    fn known_partition(&self) -> Option<PartitionId> {
+    fn known_partition_id(&self) -> Option<PartitionId> {
         self.position().map(RecordPosition::partition).or(self.partition_id)
     }
 
@@ -394,7 +394,7 @@ impl Consumer {
         // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
         let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
-        let RequestOutcome { route, cluster, result } =
+        let RequestOutcome { route, cluster: cluster_id, result } =
             self.fetcher.fetch(&self.target, expected_partition, question, validated_offset).await?;
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),
@@ -421,21 +421,21 @@ impl Consumer {
         let (items, decode_failure) = self.decode_new_batches(&mut answer, decode);
         // The position must not move if the first new batch cannot be decoded.
         let mut advanced_reader = self.reader.clone();
-        let step = advanced_reader.advance(cluster, route.partition, route.epoch, &answer);
+        let step = advanced_reader.advance(cluster_id, route.partition, route.epoch, &answer);
         if matches!(step, ReaderStep::Records(_))
             && let Some(failure) = decode_failure
         {
             return Err(failure);
         }
         self.reader = advanced_reader;
-        self.partition_id = self.known_partition();
+        self.partition_id = self.known_partition_id();
         if let Some(high_watermark) = high_watermark_of(&answer) {
             self.high_watermark = high_watermark;
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
                 // Reading ahead needs exchanges, and only the reply to an exchange has a cluster ID.
-                let may_read_ahead = cluster.is_some() && bytes_max > ONE_BATCH_BYTES;
+                let may_read_ahead = cluster_id.is_some() && bytes_max > ONE_BATCH_BYTES;
                 if may_read_ahead && let Ok(Answer::Consumed { batches, .. }) = &answer {
                     self.fetcher.read_ahead(
                         &self.target,
@@ -457,7 +457,7 @@ impl Consumer {
             ReaderStep::Refused(error) => Err(error.into()),
             ReaderStep::Stopped(cause, next_reader) => {
                 let skip = PendingSkip { cause, next_reader };
-                self.fail_on_discontinuity(cluster, &route, answer.err(), skip).await?;
+                self.fail_on_discontinuity(cluster_id, &route, answer.err(), skip).await?;
                 Ok(None)
             }
         }
@@ -493,7 +493,7 @@ impl Consumer {
     /// Returns `Ok` if a divergence or another topic was reported over a stale route, so that the caller reads again.
     async fn fail_on_discontinuity(
         &mut self,
-        cluster: Option<ClusterId>,
+        cluster_id: Option<ClusterId>,
         route: &Route,
         refusal: Option<PartitionRequestError>,
         skip: PendingSkip,
@@ -503,7 +503,7 @@ impl Consumer {
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
             Discontinuity::Differs { .. } | Discontinuity::Replaced
-                if !self.is_route_current(cluster, route).await? =>
+                if !self.is_route_current(cluster_id, route).await? =>
             {
                 return Ok(());
             }
@@ -519,16 +519,17 @@ impl Consumer {
     /// An answer without a cluster ID is out of date if the cluster has since reached the feature level that adds the ID.
     async fn is_route_current(
         &self,
-        cluster: Option<ClusterId>,
+        cluster_id: Option<ClusterId>,
         route: &Route,
     ) -> Result<bool, ConsumeFailure> {
         self.refresh_metadata().await?;
-        let has_same_leader =
-            |current: Route| current.partition == route.partition && current.epoch == route.epoch;
+        let has_same_leader = |current_route: Route| {
+            current_route.partition == route.partition && current_route.epoch == route.epoch
+        };
         if !self.target.route().is_ok_and(has_same_leader) {
             return Ok(false);
         }
-        let lacks_cluster_id = cluster.is_none() && self.target.manager.supports_exchanges();
+        let lacks_cluster_id = cluster_id.is_none() && self.target.manager.supports_exchanges();
         Ok(!lacks_cluster_id)
     }
 
@@ -543,7 +544,7 @@ impl Consumer {
     }
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.
-    async fn fetch_from_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
+    async fn fetch_from_followers(&self, route: &Route, consume_request: Consume) -> Option<Answer> {
         let client = self.target.manager.client();
         let follower_addresses: Vec<PeerName> = self.target.manager.with_metadata(|metadata| {
             let partition = metadata.partition(route.partition)?;
@@ -556,8 +557,11 @@ impl Consumer {
             Some(addresses)
         })?;
         for address in follower_addresses {
-            let partition_request =
-                PartitionRequest::Consume(Consume { from_anybody: true, wait: FETCH_WAIT, ..consume });
+            let partition_request = PartitionRequest::Consume(Consume {
+                from_anybody: true,
+                wait: FETCH_WAIT,
+                ..consume_request
+            });
             let request =
                 Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: partition_request };
             let reply = client

@@ -9,7 +9,7 @@ use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 
 /// The lag of each partition.
-pub(super) struct Lags {
+pub(super) struct LagTracker {
     by_partition: SortedMap<u32, Progress>,
     /// The sum for all members of the group in this process.
     gauge: Gauge,
@@ -29,21 +29,21 @@ impl Progress {
     }
 }
 
-impl Lags {
-    pub(super) fn new(group: &str, topic: &str) -> Lags {
+impl LagTracker {
+    pub(super) fn new(group: &str, topic: &str) -> LagTracker {
         let gauge = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
         // This makes the metric appear before the first read.
         gauge.increment(0);
-        Lags { by_partition: SortedMap::new(), gauge }
+        LagTracker { by_partition: SortedMap::new(), gauge }
     }
 
     /// Records a read that began at `first_offset`. All earlier records are delivered.
-    pub(super) fn record_read(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
+    pub(super) fn on_read(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
         self.set(partition, Some(Progress { next_offset: first_offset, high_watermark }));
     }
 
     /// Records the end of a partition. Reading begins at `first_offset`, unless it has begun already.
-    pub(super) fn record_end(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
+    pub(super) fn on_high_watermark(&mut self, partition: u32, first_offset: Offset, high_watermark: Offset) {
         let previous = self
             .by_partition
             .get(&partition)
@@ -58,7 +58,7 @@ impl Lags {
         );
     }
 
-    pub(super) fn record_delivered(&mut self, partition: u32, next_offset: Offset) {
+    pub(super) fn on_delivered(&mut self, partition: u32, next_offset: Offset) {
         let progress =
             self.by_partition.get(&partition).map(|previous| Progress { next_offset, ..*previous });
         self.set(partition, progress);
@@ -90,7 +90,7 @@ impl Lags {
     }
 }
 
-impl Drop for Lags {
+impl Drop for LagTracker {
     fn drop(&mut self) {
         self.clear();
     }

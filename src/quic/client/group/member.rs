@@ -78,11 +78,11 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     // If the topic is unknown, `drive` reports that.
     let partition_count = manager.partitions(topic).unwrap_or(1);
     let memory_share = manager.memory_share(partition_count);
-    let mut session =
-        Session { shared, lease, memory_share, tasks: JoinSet::new(), readers: SortedMap::new() };
-    let result = session.drive().await;
-    for number in session.readers.keys() {
-        shared.events.send(GroupEvent::Lost(*number));
+    let mut driver =
+        SessionDriver { shared, lease, memory_share, tasks: JoinSet::new(), readers: SortedMap::new() };
+    let result = driver.drive().await;
+    for partition_number in driver.readers.keys() {
+        shared.events.send(GroupEvent::Lost(*partition_number));
     }
     if let Err(failure) = &result
         && !failure.is_temporary()
@@ -93,7 +93,7 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
 }
 
 /// The membership in the group under one lease.
-struct Session<'a> {
+struct SessionDriver<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
     memory_share: MemoryShare,
@@ -113,20 +113,20 @@ fn warn_of_idle_application(topic: &str) {
     tracing::warn!("leaving the group of topic {topic}: the application has stopped calling for records");
 }
 
-impl Session<'_> {
+impl SessionDriver<'_> {
     /// Joins the group, and feeds its state machine with inputs and timeouts until the session ends.
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
         let positions = &shared.positions;
         let client = shared.positions.unprefixed_client();
-        let partition_count_now = || positions.manager.partitions(&positions.topic);
-        let mut partition_count = partition_count_now()?;
+        let read_partition_count = || positions.manager.partitions(&positions.topic);
+        let mut partition_count = read_partition_count()?;
         let mut next_input = None;
         let mut is_leaving = false;
         let keys = positions.keys.clone();
-        let session = self.lease.session().id();
+        let session_id = self.lease.session().id();
         let group =
-            Group::join(keys, session, shared.options.settings.clone(), partition_count, client.now());
+            Group::join(keys, session_id, shared.options.settings.clone(), partition_count, client.now());
         shared.state().member = Some(Member { group, lease: self.lease.clone() });
         // Set when a shutdown begins, which then waits until the member has left.
         let mut release_guard = None;
@@ -144,10 +144,10 @@ impl Session<'_> {
                     Some(input) => group.handle(client.now(), input),
                     None => group.handle_timeout(client.now()),
                 }
-                let current_count = partition_count_now()?;
-                if current_count != partition_count {
-                    partition_count = current_count;
-                    group.handle(client.now(), GroupInput::Partitions(current_count));
+                let new_partition_count = read_partition_count()?;
+                if new_partition_count != partition_count {
+                    partition_count = new_partition_count;
+                    group.handle(client.now(), GroupInput::Partitions(new_partition_count));
                 }
                 while let Some(output) = group.poll() {
                     if let GroupOutput::Committed(transacted) = output {
@@ -155,8 +155,8 @@ impl Session<'_> {
                     } else if let GroupOutput::Ended(result) = output {
                         return result.map_err(session_failure);
                     } else {
-                        if let GroupOutput::Stop(number) = output {
-                            state.lags.remove(number);
+                        if let GroupOutput::Stop(partition_number) = output {
+                            state.lags.remove(partition_number);
                         }
                         self.execute_output(output);
                     }
@@ -200,29 +200,34 @@ impl Session<'_> {
                     session.transact_prefixed(&transaction).await.map(GroupInput::Transacted)
                 }));
             }
-            GroupOutput::Watch(range, after) => {
+            GroupOutput::Watch(range, after_index) => {
                 self.tasks.spawn(boxed(async move {
-                    Ok(watch(session.client(), WatchPosition::new(range, after)).await)
+                    Ok(poll_group_keys(session.client(), WatchPosition::new(range, after_index)).await)
                 }));
             }
-            GroupOutput::Start { number, token, position } => {
+            GroupOutput::Start { number: partition_number, token: fencing_token, position } => {
                 let resume = Arc::default();
                 let memory_share = self.memory_share.clone();
-                let reader = PartitionReader { shared: Arc::clone(shared), number, token, memory_share };
+                let reader = PartitionReader {
+                    shared: Arc::clone(shared),
+                    partition_number,
+                    fencing_token,
+                    memory_share,
+                };
                 let task = self.tasks.spawn(boxed(reader.run(position, Arc::clone(&resume))));
-                self.readers.insert(number, ReaderHandle { task, resume });
-                shared.events.send(GroupEvent::Gained(number));
+                self.readers.insert(partition_number, ReaderHandle { task, resume });
+                shared.events.send(GroupEvent::Gained(partition_number));
             }
-            GroupOutput::Continue(number) => {
-                if let Some(reader) = self.readers.get(&number) {
+            GroupOutput::Continue(partition_number) => {
+                if let Some(reader) = self.readers.get(&partition_number) {
                     reader.resume.notify_one();
                 }
             }
-            GroupOutput::Stop(number) => {
-                if let Some(reader) = self.readers.remove(&number) {
+            GroupOutput::Stop(partition_number) => {
+                if let Some(reader) = self.readers.remove(&partition_number) {
                     reader.task.abort();
                 }
-                shared.events.send(GroupEvent::Lost(number));
+                shared.events.send(GroupEvent::Lost(partition_number));
             }
             GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("`drive` handles these"),
         }
@@ -235,7 +240,7 @@ fn session_failure(error: ClientError) -> GroupFailure {
 }
 
 /// Sends one long poll for changes of the group's keys. After a failure, it waits and reports `None`.
-async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
+async fn poll_group_keys(client: &Client, mut position: WatchPosition) -> GroupInput {
     let changes = client.poll_changes(&mut position).await.ok();
     if changes.is_none() {
         sleep(RETRY_DELAY).await;

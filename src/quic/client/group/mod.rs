@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, broadcast};
 use tokio::task::AbortHandle;
 
-use self::lag::Lags;
+use self::lag::LagTracker;
 use self::shared::{Member, Shared, State};
 use super::events::Events;
 use super::group_positions::GroupPositions;
@@ -119,12 +119,12 @@ impl GroupConsumer {
     ///
     /// Fails if the topic does not exist, or if the cluster cannot be reached or has no key-value store.
     pub async fn join(
-        partitions: Arc<PartitionManager>,
+        manager: Arc<PartitionManager>,
         group: &str,
         topic: impl Into<String>,
         settings: GroupSettings,
     ) -> Result<GroupConsumer, GroupFailure> {
-        GroupConsumer::join_with(partitions, group, topic, settings.into()).await
+        GroupConsumer::join_with(manager, group, topic, settings.into()).await
     }
 
     /// Like [`GroupConsumer::join`], with further options.
@@ -133,12 +133,12 @@ impl GroupConsumer {
     ///
     /// Fails like [`GroupConsumer::join`].
     pub async fn join_with(
-        partitions: Arc<PartitionManager>,
+        manager: Arc<PartitionManager>,
         group: &str,
         topic: impl Into<String>,
         options: GroupOptions,
     ) -> Result<GroupConsumer, GroupFailure> {
-        let positions = GroupPositions::new(partitions, group, topic);
+        let positions = GroupPositions::new(manager, group, topic);
         positions.manager.refresh().await?;
         // This fails if the topic does not exist.
         positions.manager.partitions(&positions.topic)?;
@@ -155,7 +155,7 @@ impl GroupConsumer {
             last_polled_at: Some(positions.manager.client().now()),
             has_lost_progress: false,
             delivered_positions: SortedMap::new(),
-            lags: Lags::new(group, &positions.topic),
+            lags: LagTracker::new(group, &positions.topic),
         });
         let shared = Arc::new(Shared {
             positions,
@@ -201,8 +201,8 @@ impl GroupConsumer {
             // After a partial finish or commit, the remaining records are delivered again.
             let had_unfinished_records = group.has_work();
             group.put_back();
-            let are_requeued = had_unfinished_records && !group.has_work();
-            if are_requeued {
+            let has_requeued_rest = had_unfinished_records && !group.has_work();
+            if has_requeued_rest {
                 self.unfinished_end_offset = None;
             }
         }
@@ -219,7 +219,7 @@ impl GroupConsumer {
     pub fn finish(&mut self) {
         let mut state = self.shared.state();
         self.last_call_had_records = false;
-        self.record_lost_progress(&mut state);
+        self.detect_lost_progress(&mut state);
         self.unfinished_end_offset = None;
         self.shared.handle_input(&mut state, GroupInput::Finished);
     }
@@ -230,8 +230,8 @@ impl GroupConsumer {
     #[doc(alias = "store_offset")]
     pub fn finish_before(&mut self, offset: Offset) {
         let mut state = self.shared.state();
-        self.record_lost_progress(&mut state);
-        if self.unfinished_end_offset.is_some_and(|end| end <= offset) {
+        self.detect_lost_progress(&mut state);
+        if self.unfinished_end_offset.is_some_and(|end_offset| end_offset <= offset) {
             self.unfinished_end_offset = None;
         }
         if let Some(Member { group, .. }) = &mut state.member {
@@ -241,7 +241,7 @@ impl GroupConsumer {
     }
 
     /// Records a loss of progress if the application finishes records whose partition the member has lost.
-    fn record_lost_progress(&self, state: &mut State) {
+    fn detect_lost_progress(&self, state: &mut State) {
         if self.unfinished_end_offset.is_some() && !state.has_work() {
             state.has_lost_progress = true;
         }
@@ -253,8 +253,8 @@ impl GroupConsumer {
     /// [`next`](Self::next): the partition's next owner gets the rest.
     #[must_use]
     pub fn owns(&self, records: &GroupRecords) -> bool {
-        let number = records.position.partition().number;
-        self.shared.state().group().is_some_and(|group| group.reads(number, records.token))
+        let partition_number = records.position.partition().number;
+        self.shared.state().group().is_some_and(|group| group.reads(partition_number, records.token))
     }
 
     /// Returns the lag of each partition that the member has read: the number of committed records that it has not returned yet.
@@ -348,7 +348,7 @@ impl GroupConsumer {
         commit_start.await?;
         let transacted = shared.wait_for(|state| take_if_set(&mut state.commit_result)).await?;
         let covers_all_records = match (offset, self.unfinished_end_offset) {
-            (Some(offset), Some(end)) => end <= offset,
+            (Some(offset), Some(end_offset)) => end_offset <= offset,
             _ => true,
         };
         if transacted.is_met && covers_all_records {
@@ -422,7 +422,7 @@ fn poll_records(
     state.has_lost_progress = false;
     if let Some(GroupRecords { position, .. }) = &records {
         let partition = position.partition().number;
-        state.lags.record_delivered(partition, position.offset());
+        state.lags.on_delivered(partition, position.offset());
         state.delivered_positions.insert(partition, position.clone());
     }
     Poll::Ready(Ok(records))

@@ -34,7 +34,7 @@ pub struct GroupOptions {
     /// [supplies](Self::with_positions). In a partition without a position, all deleted records count as unread.
     #[doc(alias = "auto_offset_reset")]
     pub stops_at_deletion: bool,
-    pub(super) lookup: Option<Arc<Lookup>>,
+    pub(super) position_lookup: Option<Arc<Lookup>>,
 }
 
 impl GroupOptions {
@@ -60,11 +60,11 @@ impl GroupOptions {
         F: Future<Output = Result<Option<RecordPosition>, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let boxed_lookup = move |partition, token| -> BoxFuture<_> {
-            let position = lookup(partition, token);
+        let boxed_lookup = move |partition, fencing_token| -> BoxFuture<_> {
+            let position = lookup(partition, fencing_token);
             Box::pin(async move { position.await.map_err(|error| error.to_string()) })
         };
-        GroupOptions { lookup: Some(Arc::new(boxed_lookup)), ..self }
+        GroupOptions { position_lookup: Some(Arc::new(boxed_lookup)), ..self }
     }
 }
 
@@ -81,7 +81,7 @@ impl From<GroupSettings> for GroupOptions {
             records_max: 500,
             poll_interval_max: None,
             stops_at_deletion: false,
-            lookup: None,
+            position_lookup: None,
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::consumer::{ConsumeFailure, Consumer, ProbeOutcome};
 
 /// Time for which a node holds the read of a partition without new records.
-const IDLE_WAIT: Duration = Duration::from_secs(20);
+const IDLE_FETCH_WAIT: Duration = Duration::from_secs(20);
 /// Delay after a failure, and between two checks of the end of a partition whose records wait for the application.
 const RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Delay while a new leader does not know the high watermark.
@@ -26,9 +26,9 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
     /// The number of the partition.
-    pub(super) number: u32,
+    pub(super) partition_number: u32,
     /// The fencing token of the member's ownership.
-    pub(super) token: LogIndex,
+    pub(super) fencing_token: LogIndex,
     pub(super) memory_share: MemoryShare,
 }
 
@@ -38,7 +38,7 @@ impl PartitionReader {
     /// This never returns. `T` is the result of the other tasks in the same `JoinSet`.
     pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
         let supplied_position = self.look_up_position().await;
-        let delivered_position = self.shared.state().delivered_positions.get(&self.number).cloned();
+        let delivered_position = self.shared.state().delivered_positions.get(&self.partition_number).cloned();
         // This member may have delivered records beyond the committed position in an earlier session.
         if supplied_position.is_none()
             && let Some(delivered_position) = delivered_position
@@ -53,12 +53,12 @@ impl PartitionReader {
         // member learns at once when it is at the end of the partition.
         let mut fetch_wait = Duration::ZERO;
         loop {
-            let first_offset = consumer.position().map(RecordPosition::offset);
+            let resume_offset = consumer.position().map(RecordPosition::offset);
             let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
                 // Even a read that does not wait for records can wait long for memory.
                 if fetch_wait.is_zero() {
-                    self.track_lag_during(first_offset, read).await
+                    self.track_lag_during(resume_offset, read).await
                 } else {
                     read.await
                 }
@@ -83,14 +83,14 @@ impl PartitionReader {
                     continue;
                 }
             };
-            fetch_wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
+            fetch_wait = if has_records { Duration::ZERO } else { IDLE_FETCH_WAIT };
             {
                 let mut state = self.shared.state();
                 let next_offset =
                     records.first().map_or(position.offset(), |first_record| first_record.offset);
                 let high_watermark = consumer.high_watermark().max(position.offset());
-                state.lags.record_read(self.number, next_offset, high_watermark);
-                let batch = GroupRecords { records, position: position.clone(), token: self.token };
+                state.lags.on_read(self.partition_number, next_offset, high_watermark);
+                let batch = GroupRecords { records, position: position.clone(), token: self.fencing_token };
                 self.shared.handle_input(&mut state, GroupInput::Read(batch));
             }
             if has_records {
@@ -111,8 +111,8 @@ impl PartitionReader {
                 if let Ok(Ok(log_offsets)) = timeout(RETRY_DELAY, offsets).await {
                     let first_offset =
                         first_offset.map_or(log_offsets.start, |offset| offset.max(log_offsets.start));
-                    self.shared.state().lags.record_end(
-                        self.number,
+                    self.shared.state().lags.on_high_watermark(
+                        self.partition_number,
                         first_offset,
                         log_offsets.high_watermark,
                     );
@@ -131,7 +131,7 @@ impl PartitionReader {
         let topic = &self.shared.positions.topic;
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
-            None => Consumer::new(manager, topic, self.number, self.start_of_unread_log()),
+            None => Consumer::new(manager, topic, self.partition_number, self.start_of_unread_log()),
         }
     }
 
@@ -147,23 +147,23 @@ impl PartitionReader {
 
     /// Returns the position from the application's lookup callback, if it has one. Failures are reported and retried.
     async fn look_up_position(&self) -> Option<RecordPosition> {
-        let lookup = Arc::clone(self.shared.options.lookup.as_ref()?);
-        let number = self.number;
+        let lookup = Arc::clone(self.shared.options.position_lookup.as_ref()?);
+        let partition_number = self.partition_number;
         loop {
             // A task of its own turns a panic into an error.
             let lookup = Arc::clone(&lookup);
-            let token = self.token;
+            let fencing_token = self.fencing_token;
             let mut task_set = tokio::task::JoinSet::new();
-            task_set.spawn(async move { lookup(number, token).await });
+            task_set.spawn(async move { lookup(partition_number, fencing_token).await });
             let reason = match task_set.join_next().await? {
-                Ok(Ok(Some(position))) if position.partition().number != number => {
+                Ok(Ok(Some(position))) if position.partition().number != partition_number => {
                     format!("it belongs to partition {}", position.partition().number)
                 }
                 Ok(Ok(position)) => return position,
                 Ok(Err(reason)) => reason,
                 Err(error) => error.to_string(),
             };
-            self.shared.report_failure(GroupFailure::Lookup { number, reason });
+            self.shared.report_failure(GroupFailure::Lookup { number: partition_number, reason });
             sleep(RETRY_DELAY).await;
         }
     }
@@ -187,32 +187,33 @@ impl PartitionReader {
                 Err(_) => break,
             }
         }
-        self.shared.state().delivered_positions.remove(&self.number);
+        self.shared.state().delivered_positions.remove(&self.partition_number);
     }
 
     /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
     ///
     /// Returns whether the consumer has moved.
     fn skip_or_report(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
-        let number = self.number;
+        let partition_number = self.partition_number;
         let shared = &self.shared;
         let has_diverged = matches!(
             failure,
             ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
         );
-        let is_deleted = matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
+        let is_out_of_range =
+            matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
         let must_stop = (has_diverged && shared.options.settings.stops_at_difference)
-            || (is_deleted && shared.options.stops_at_deletion);
+            || (is_out_of_range && shared.options.stops_at_deletion);
         let skip_cause = if must_stop { None } else { consumer.skip_to_valid() };
         let Some(discontinuity) = skip_cause else {
-            shared.report_failure(GroupFailure::Partition { number, failure });
+            shared.report_failure(GroupFailure::Partition { number: partition_number, failure });
             return false;
         };
         if discontinuity == Discontinuity::Replaced {
             consumer.seek(self.start_of_unread_log());
         }
-        tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-        shared.events.send(GroupEvent::WentOn(number, discontinuity));
+        tracing::warn!("partition {partition_number} of topic {}: {discontinuity}", shared.positions.topic);
+        shared.events.send(GroupEvent::WentOn(partition_number, discontinuity));
         true
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use super::event::GroupEvent;
 use super::failure::GroupFailure;
-use super::lag::Lags;
+use super::lag::LagTracker;
 use super::options::GroupOptions;
 use crate::application::kv::Transacted;
 use crate::base::machine::Machine as _;
@@ -47,7 +47,7 @@ pub(super) struct State {
     pub(super) has_lost_progress: bool,
     /// Position after the last records that the application has got from each partition, in any session.
     pub(super) delivered_positions: SortedMap<u32, RecordPosition>,
-    pub(super) lags: Lags,
+    pub(super) lags: LagTracker,
 }
 
 /// The membership in the group during one session.
