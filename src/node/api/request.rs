@@ -215,7 +215,7 @@ impl Reply {
             }
             Reply::Status(status) => {
                 let member_count = status.gossip.as_ref().map_or(0, |gossip| gossip.members.len());
-                member_count.saturating_mul(MEMBER_BYTES)
+                member_count.saturating_mul(GOSSIP_MEMBER_BYTES)
             }
             Reply::Told(_)
             | Reply::Rejected(_)
@@ -233,4 +233,4 @@ impl Reply {
 }
 
 /// Approximate number of bytes that describe one member in a status.
-const MEMBER_BYTES: usize = 64;
+const GOSSIP_MEMBER_BYTES: usize = 64;

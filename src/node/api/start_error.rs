@@ -9,7 +9,7 @@ use crate::raft::{FlowError, RecoveryError, TimingError};
 use crate::swim;
 
 /// Shortest allowed interval of repeated work.
-pub(in crate::node) const TIME_MIN: Duration = Duration::from_millis(1);
+pub(in crate::node) const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Maximum length of a rack's name, in bytes. Heartbeats with a longer one are ignored.
 pub(in crate::node) const RACK_BYTES_MAX: usize = 255;
@@ -118,7 +118,7 @@ pub enum LimitError {
     #[error("{0} is 0, so no request could be served: use 1 or more")]
     Zero(&'static str),
     /// The interval is shorter than 1 ms.
-    #[error("{name} is {found:?}, which would keep the node in a busy loop: use {TIME_MIN:?} or more")]
+    #[error("{name} is {found:?}, which would keep the node in a busy loop: use {INTERVAL_MIN:?} or more")]
     TooShort {
         /// Name of the setting.
         name: &'static str,

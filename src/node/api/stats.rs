@@ -52,17 +52,17 @@ pub struct Stats {
     /// Raft and partition replication messages that the node dropped because its disk had stalled.
     pub stalled: u64,
     /// Messages that Raft rejected before processing them, by reason.
-    #[serde(serialize_with = "serialize_known_refusals")]
+    #[serde(serialize_with = "serialize_compatible_refusals")]
     pub refused: BTreeMap<Refusal, u64>,
 }
 
 /// Omits `VotePromised`, which earlier releases cannot decode and which does not indicate a fault.
-fn serialize_known_refusals<S: Serializer>(
+fn serialize_compatible_refusals<S: Serializer>(
     refused: &BTreeMap<Refusal, u64>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let known_refusals = refused.iter().filter(|(refusal, _)| **refusal != Refusal::VotePromised);
-    known_refusals.collect::<BTreeMap<_, _>>().serialize(serializer)
+    let compatible_refusals = refused.iter().filter(|(refusal, _)| **refusal != Refusal::VotePromised);
+    compatible_refusals.collect::<BTreeMap<_, _>>().serialize(serializer)
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ pub enum NotReady {
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.
-const BEHIND_MAX: u64 = 10_000;
+const UNAPPLIED_ENTRIES_MAX: u64 = 10_000;
 
 impl Status {
     /// Checks that the node knows a leader, and has at most 10,000 committed entries left to apply.
@@ -156,7 +156,7 @@ impl Status {
             return Err(NotReady::NoLeader);
         }
         let unapplied_entry_count = raft.indexes.commit.value().saturating_sub(raft.indexes.applied.value());
-        if unapplied_entry_count > BEHIND_MAX {
+        if unapplied_entry_count > UNAPPLIED_ENTRIES_MAX {
             return Err(NotReady::Behind(unapplied_entry_count));
         }
         Ok(())

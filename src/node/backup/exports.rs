@@ -63,49 +63,49 @@ impl Exports {
     pub(in crate::node) fn handle_request(
         &mut self,
         cx: &mut Context,
-        id: RequestId,
+        request_id: RequestId,
         export_id: u64,
         request: ExportRequest,
     ) {
         if self.sessions.get(&export_id).is_some_and(|session| session.pending_request.is_some()) {
-            return cx.reject_request(id, Rejection::Busy);
+            return cx.reject_request(request_id, Rejection::Busy);
         }
         match (request, self.sessions.get_mut(&export_id)) {
             (ExportRequest::Begin { includes: required_index }, _) => {
-                self.begin(cx, id, export_id, required_index)
+                self.begin(cx, request_id, export_id, required_index)
             }
             (ExportRequest::Read(fragment_number), Some(session)) => {
-                session.pending_request = Some(id);
+                session.pending_request = Some(request_id);
                 let configured_bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(CHUNKS_PER_PART);
                 let part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
                 spawn_job(cx, export_id, move |export| export.read(fragment_number, part_bytes));
             }
             (ExportRequest::Read(_) | ExportRequest::End, _) => {
                 self.release(cx, export_id);
-                send_result(cx, id, export_id, ExportResult::Released, &[]);
+                send_result(cx, request_id, export_id, ExportResult::Released, &[]);
             }
         }
     }
 
-    fn begin(&mut self, cx: &mut Context, id: RequestId, export_id: u64, required_index: LogIndex) {
-        if !self.has_capacity(export_id)
+    fn begin(&mut self, cx: &mut Context, request_id: RequestId, export_id: u64, required_index: LogIndex) {
+        if !self.can_admit(export_id)
             && let Some((last_used_at, idle_export_id)) = self.longest_idle()
             && last_used_at + EVICTABLE_AFTER <= cx.now
         {
             self.release(cx, idle_export_id);
         }
-        if !self.has_capacity(export_id) || cx.lacks_state {
-            return cx.reject_request(id, Rejection::Busy);
+        if !self.can_admit(export_id) || cx.lacks_state {
+            return cx.reject_request(request_id, Rejection::Busy);
         }
         let Some(snapshot_position) = cx.snapshot.as_ref().map(|latest_snapshot| latest_snapshot.at) else {
-            return cx.reject_request(id, Rejection::Busy);
+            return cx.reject_request(request_id, Rejection::Busy);
         };
         self.sessions.insert(
             export_id,
             ExportSession {
                 snapshot_position,
                 required_index,
-                pending_request: Some(id),
+                pending_request: Some(request_id),
                 last_used_at: cx.now,
             },
         );
@@ -114,7 +114,7 @@ impl Exports {
     }
 
     /// Returns whether an export with this ID may begin.
-    fn has_capacity(&self, export_id: u64) -> bool {
+    fn can_admit(&self, export_id: u64) -> bool {
         self.sessions.len() < SESSIONS_MAX || self.sessions.contains_key(&export_id)
     }
 
@@ -130,22 +130,22 @@ impl Exports {
             return;
         }
         let Some(session) = self.sessions.get_mut(&export_id) else { return };
-        let Some(id) = session.pending_request.take() else { return };
+        let Some(request_id) = session.pending_request.take() else { return };
         session.last_used_at = cx.now;
         match result {
             ExportResult::Opened => match pin(cx, export_id, session) {
-                Some(source) => send_result(cx, id, export_id, result, &codec::encode(&source)),
+                Some(source) => send_result(cx, request_id, export_id, result, &codec::encode(&source)),
                 None => {
                     self.release(cx, export_id);
-                    cx.reject_request(id, Rejection::Busy);
+                    cx.reject_request(request_id, Rejection::Busy);
                 }
             },
-            ExportResult::NotNow | ExportResult::Dropped => cx.reject_request(id, Rejection::Busy),
-            ExportResult::Revoked => send_result(cx, id, export_id, ExportResult::Failed, data),
+            ExportResult::NotNow | ExportResult::Dropped => cx.reject_request(request_id, Rejection::Busy),
+            ExportResult::Revoked => send_result(cx, request_id, export_id, ExportResult::Failed, data),
             ExportResult::Fragment { .. }
             | ExportResult::Complete
             | ExportResult::Released
-            | ExportResult::Failed => send_result(cx, id, export_id, result, data),
+            | ExportResult::Failed => send_result(cx, request_id, export_id, result, data),
         }
     }
 
@@ -194,9 +194,9 @@ fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Sour
     Some(source)
 }
 
-fn send_result(cx: &mut Context, id: RequestId, export_id: u64, result: ExportResult, data: &[u8]) {
-    let reply = cx.node_reply(&NodeReply::Exported { key: export_id, result, data });
-    cx.reply(id, reply);
+fn send_result(cx: &mut Context, request_id: RequestId, export_id: u64, result: ExportResult, data: &[u8]) {
+    let reply = cx.node_reply(&NodeReply::Exported { export_id, result, data });
+    cx.reply(request_id, reply);
 }
 
 fn spawn_job(
@@ -206,10 +206,10 @@ fn spawn_job(
 ) {
     let export = Arc::clone(cx.jobs.exports.entry(export_id).or_default());
     let result_if_not_run =
-        JobResult::Exported { key: export_id, result: ExportResult::NotNow, data: Bytes::new() };
+        JobResult::Exported { export_id, result: ExportResult::NotNow, data: Bytes::new() };
     cx.jobs.background.push_back(Work::on_copy(result_if_not_run, move || {
         let (result, data) = work(&mut lock(&export));
-        JobResult::Exported { key: export_id, result, data }
+        JobResult::Exported { export_id, result, data }
     }));
 }
 
@@ -229,8 +229,8 @@ impl Part for Exports {
     fn handle_halt(&mut self, cx: &mut Context) {
         let pending_requests =
             self.sessions.values_mut().filter_map(|session| session.pending_request.take());
-        for id in pending_requests {
-            cx.reject_request(id, Rejection::Halted);
+        for request_id in pending_requests {
+            cx.reject_request(request_id, Rejection::Halted);
         }
     }
 }

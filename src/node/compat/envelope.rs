@@ -27,13 +27,13 @@ use crate::partition::metadata::FactorChange;
 use crate::partition::upkeep::UpkeepResult;
 
 /// The magic prefix of every envelope.
-pub(super) const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+pub(super) const MAGIC: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
 /// Length of the mark and the kind byte after it.
-pub(super) const HEADER_LENGTH: usize = MARK.len() + 1;
+pub(super) const HEADER_LENGTH: usize = MAGIC.len() + 1;
 
-// The kind bytes of the table above. `EXCHANGED` is the reply to an exchange.
-pub(super) const EXCHANGED: u8 = 250;
+// The kind bytes of the table above. `EXCHANGE_REPLY` is the reply to an exchange.
+pub(super) const EXCHANGE_REPLY: u8 = 250;
 pub(super) const READ_EXCHANGE: u8 = 251;
 pub(super) const WRITE_EXCHANGE: u8 = 252;
 const WITH_DATA: u8 = 253;
@@ -64,7 +64,7 @@ pub(super) enum Tagged {
     /// The data is the error.
     DatabaseFailed,
     Export(u64, ExportRequest),
-    /// The result of a job for the export with this key. The reply to the client has the same form.
+    /// The result of a job for the export with this ID. The reply to the client has the same form.
     Exported(u64, ExportResult),
     Upkeep(UpkeepResult),
     ScrubRate(u64),
@@ -102,49 +102,49 @@ impl Tagged {
     pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
         // The codec could also read a byte from 250 on as the start of a variant's number. An envelope must have only one
         // meaning, or the server could count a request as one kind and the node serve it as another.
-        if kind(bytes)? >= EXCHANGED {
+        if kind(bytes)? >= EXCHANGE_REPLY {
             return None;
         }
-        codec::decode_borrowed(&bytes[MARK.len()..]).ok()
+        codec::decode_borrowed(&bytes[MAGIC.len()..]).ok()
     }
 
     pub(super) fn encode_with_data(&self, data: &[u8]) -> Bytes {
         let value = codec::encode(self);
         let length = u8::try_from(value.len()).expect("a value with data has only a few numbers and a name");
-        [&MARK[..], &[WITH_DATA, length], &value, data].concat().into()
+        [&MAGIC[..], &[WITH_DATA, length], &value, data].concat().into()
     }
 
     pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
         let (head, data) = split(bytes);
-        let [WITH_DATA, _length, value @ ..] = head.strip_prefix(MARK)? else { return None };
+        let [WITH_DATA, _length, value @ ..] = head.strip_prefix(MAGIC)? else { return None };
         Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
     }
 }
 
 pub(super) fn is_envelope(bytes: &[u8]) -> bool {
-    bytes.starts_with(MARK)
+    bytes.starts_with(MAGIC)
 }
 
 /// Returns the byte after the mark.
 pub(super) fn kind(bytes: &[u8]) -> Option<u8> {
-    bytes.strip_prefix(MARK)?.first().copied()
+    bytes.strip_prefix(MAGIC)?.first().copied()
 }
 
 /// Encodes a value. It must contain no user data, because flight recordings keep it unchanged.
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    let mut bytes = MARK.to_vec();
+    let mut bytes = MAGIC.to_vec();
     codec::encode_into(value, &mut bytes);
     bytes.into()
 }
 
 /// Decodes the result of [`encode`], and ignores what a later release has appended.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::decode_prefix(bytes.strip_prefix(MARK)?).ok().map(|(value, _)| value)
+    codec::decode_prefix(bytes.strip_prefix(MAGIC)?).ok().map(|(value, _)| value)
 }
 
 /// Marks bytes without user data, so that flight recordings keep them unchanged.
 pub(super) fn encode_verbatim(bytes: &[u8]) -> Bytes {
-    [&MARK[..], &[VERBATIM], bytes].concat().into()
+    [&MAGIC[..], &[VERBATIM], bytes].concat().into()
 }
 
 pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
@@ -153,13 +153,13 @@ pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
 
 /// Splits a query or an answer into the part that the node reads, and the user data after it.
 pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let head_length = match bytes.strip_prefix(MARK) {
+    let head_length = match bytes.strip_prefix(MAGIC) {
         None => 0,
         Some([WITH_DATA, value_length, ..]) => {
             // The header, the byte with the length, and the value.
             (HEADER_LENGTH + 1 + usize::from(*value_length)).min(bytes.len())
         }
-        Some([EXCHANGED..=WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
+        Some([EXCHANGE_REPLY..=WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
         Some(_) => bytes.len(),
     };
     bytes.split_at(head_length)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, EXCHANGED, HEADER_LENGTH, MARK, READ_EXCHANGE, WRITE_EXCHANGE};
+use super::envelope::{self, EXCHANGE_REPLY, HEADER_LENGTH, MAGIC, READ_EXCHANGE, WRITE_EXCHANGE};
 use crate::base::codec;
 use crate::base::id::{LeaderEpoch, LogIndex, PartitionId};
 use crate::node::protocol::request::Direction;
@@ -15,11 +15,11 @@ use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Quest
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
 /// Value of the field `applied` in a reply that contains a denial. All other replies have 0, so the audit log need not decode them.
-const HAS_DENIAL: LogIndex = LogIndex::new(1);
+const DENIAL_FLAG: LogIndex = LogIndex::new(1);
 
 fn encode(kind: u8, value: &impl Serialize) -> Bytes {
     let mut bytes = Vec::with_capacity(HEADER_LENGTH + codec::encoded_length(value));
-    bytes.extend_from_slice(MARK);
+    bytes.extend_from_slice(MAGIC);
     bytes.push(kind);
     codec::encode_into(value, &mut bytes);
     bytes.into()
@@ -45,7 +45,7 @@ pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
 /// Encodes an exchange or its reply once more, so that an active [redaction](crate::payload) replaces its records.
 pub(super) fn encode_redacted(bytes: &[u8]) -> Option<Bytes> {
     match envelope::kind(bytes)? {
-        EXCHANGED => Some(encode(EXCHANGED, &decode::<Exchanged>(bytes)?)),
+        EXCHANGE_REPLY => Some(encode(EXCHANGE_REPLY, &decode::<Exchanged>(bytes)?)),
         kind @ (READ_EXCHANGE | WRITE_EXCHANGE) => Some(encode(kind, &decode::<Exchange>(bytes)?)),
         _ => None,
     }
@@ -109,14 +109,14 @@ impl Reply {
             .answers
             .iter()
             .any(|(_, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
-        let applied = if has_denial { HAS_DENIAL } else { LogIndex::default() };
-        Reply::Answer { applied, answer: encode(EXCHANGED, exchanged) }
+        let applied = if has_denial { DENIAL_FLAG } else { LogIndex::default() };
+        Reply::Answer { applied, answer: encode(EXCHANGE_REPLY, exchanged) }
     }
 
     /// Returns the reason for the first question of an exchange that was denied, if there is one.
     #[cfg(feature = "driver-core")]
     pub(crate) fn denied_question(&self) -> Option<String> {
-        if !matches!(self, Reply::Answer { applied: HAS_DENIAL, .. }) {
+        if !matches!(self, Reply::Answer { applied: DENIAL_FLAG, .. }) {
             return None;
         }
         self.exchanged()?.answers.into_iter().find_map(|(_, answer)| match answer {
@@ -133,7 +133,7 @@ impl Reply {
 
     /// Returns whether this is the reply to an exchange.
     pub(crate) fn is_exchanged(&self) -> bool {
-        matches!(self, Reply::Answer { answer, .. } if envelope::kind(answer) == Some(EXCHANGED))
+        matches!(self, Reply::Answer { answer, .. } if envelope::kind(answer) == Some(EXCHANGE_REPLY))
     }
 
     /// Decodes the reply to an exchange.

@@ -25,12 +25,12 @@ pub(super) fn encode_policy(policy: &Policy) -> Bytes {
 
 pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
     let AccessAnswer::OwnGrants(Some(grants)) = answer else { return envelope::encode(answer) };
-    let (older_grants, produce_grants): (Vec<Grant>, Vec<Grant>) =
+    let (lower_level_grants, produce_grants): (Vec<Grant>, Vec<Grant>) =
         grants.iter().cloned().partition(|grant| grant.level() < PRODUCE_GRANTS);
     if produce_grants.is_empty() {
         return envelope::encode(answer);
     }
-    envelope::encode(&(AccessAnswer::OwnGrants(Some(older_grants)), produce_grants))
+    envelope::encode(&(AccessAnswer::OwnGrants(Some(lower_level_grants)), produce_grants))
 }
 
 impl Reply {

@@ -11,7 +11,7 @@ const FORWARDED_PREFIX: u64 = 0b11 << 62;
 const REPAIR_READ_BIT: u64 = 1 << 63;
 
 /// Returns the ID under which a leader handles a proposal of another node.
-pub(in crate::node) fn forwarded(number: u64) -> RequestId {
+pub(in crate::node) fn encode_forwarded(number: u64) -> RequestId {
     RequestId::new(FORWARDED_PREFIX | number)
 }
 
@@ -21,14 +21,14 @@ pub(in crate::node) fn is_reserved(id: RequestId) -> bool {
 }
 
 /// Returns the request ID under which the result of a job travels.
-pub(super) fn of_job(job: JobId) -> RequestId {
-    RequestId::new(JOB_PREFIX | job.value())
+pub(super) fn encode_job(job_id: JobId) -> RequestId {
+    RequestId::new(JOB_PREFIX | job_id.value())
 }
 
 /// Returns the job whose result travels under this request ID, if the ID is that of a job.
-pub(super) fn job_in(id: RequestId) -> Option<JobId> {
-    let job = JobId::new(id.value());
-    (of_job(job) == id).then_some(job)
+pub(super) fn decode_job(id: RequestId) -> Option<JobId> {
+    let job_id = JobId::new(id.value());
+    (encode_job(job_id) == id).then_some(job_id)
 }
 
 impl From<ReadId> for Reader {

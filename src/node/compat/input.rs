@@ -23,8 +23,8 @@ pub(in crate::node) fn decode(input: Input, this_node: NodeId) -> Incoming {
     match input {
         Input::Message { from, message } => lineage::MessageWithLineage::from(message).into_incoming(from),
         Input::Request { id, from, request } => {
-            if let Some(job) = ids::job_in(id)
-                && let Some(incoming) = decode_internal_request(job, from, &request, this_node)
+            if let Some(job_id) = ids::decode_job(id)
+                && let Some(incoming) = decode_internal_request(job_id, from, &request, this_node)
             {
                 return incoming;
             }
@@ -50,21 +50,21 @@ pub(in crate::node) fn decode(input: Input, this_node: NodeId) -> Incoming {
 /// Decodes a request with an ID that no driver assigns to a caller.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is an input of the driver")]
 fn decode_internal_request(
-    job: JobId,
+    job_id: JobId,
     from: Caller,
     request: &Request,
     this_node: NodeId,
 ) -> Option<Incoming> {
-    if let Some(sender) = decode_sender(job, request) {
+    if let Some(sender) = decode_sender(job_id, request) {
         return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
     if from != Caller::Node(this_node) {
         return None;
     }
-    if let Some(result) = job::decode(job, request) {
+    if let Some(result) = job::decode(job_id, request) {
         return Some(Incoming::JobDone(result));
     }
-    Some(Incoming::Local(match tagged_in(request)? {
+    Some(Incoming::Local(match decode_tagged(request)? {
         Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
         Tagged::PeerLineage(lineage) => LocalInput::PeerLineage(lineage),
@@ -72,21 +72,21 @@ fn decode_internal_request(
     }))
 }
 
-fn tagged_in(request: &Request) -> Option<Tagged> {
+fn decode_tagged(request: &Request) -> Option<Tagged> {
     let Request::QueryStale { query } = request else { return None };
     Tagged::decode(query)
 }
 
-fn decode_sender(job: JobId, request: &Request) -> Option<Sender> {
-    if job != JobId::new(SENDER_JOB) {
+fn decode_sender(job_id: JobId, request: &Request) -> Option<Sender> {
+    if job_id != JobId::new(SENDER_JOB) {
         return None;
     }
-    if let Tagged::Sender(sender) = tagged_in(request)? { Some(sender) } else { None }
+    if let Tagged::Sender(sender) = decode_tagged(request)? { Some(sender) } else { None }
 }
 
-fn encode(job: JobId, from: Caller, tagged: &Tagged) -> Input {
+fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
     Input::Request {
-        id: ids::of_job(job),
+        id: ids::encode_job(job_id),
         from,
         request: Request::QueryStale { query: envelope::encode(tagged) },
     }
@@ -126,6 +126,6 @@ impl Input {
     #[must_use]
     pub fn announced_sender(&self) -> Option<Sender> {
         let Input::Request { id, request, .. } = self else { return None };
-        decode_sender(ids::job_in(*id)?, request)
+        decode_sender(ids::decode_job(*id)?, request)
     }
 }

@@ -55,8 +55,8 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
         JobResult::DatabaseFailed(reason) => {
             (singleton_job, with_data(Tagged::DatabaseFailed, reason.as_bytes()))
         }
-        JobResult::Exported { key, result, data } => {
-            (singleton_job, with_data(Tagged::Exported(key, result), &data))
+        JobResult::Exported { export_id, result, data } => {
+            (singleton_job, with_data(Tagged::Exported(export_id, result), &data))
         }
         JobResult::RepairsFound { job, repairs } => (job, without_data(Tagged::RepairsFound(repairs))),
         JobResult::MetadataEncoded { job, metadata } => {
@@ -64,7 +64,7 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
         }
     };
-    Input::Request { id: ids::of_job(job), from: Caller::Node(node), request }
+    Input::Request { id: ids::encode_job(job), from: Caller::Node(node), request }
 }
 
 /// Decodes the request in the result of [`encode`].
@@ -104,7 +104,7 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
             }
             Tagged::ChunkRead(to) => JobResult::ChunkRead { to, chunk: data },
             Tagged::DatabaseFailed => JobResult::DatabaseFailed(decode_text(&data)),
-            Tagged::Exported(key, result) => JobResult::Exported { key, result, data },
+            Tagged::Exported(export_id, result) => JobResult::Exported { export_id, result, data },
             _ => return None,
         });
     }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::extension::Extension;
-use super::message::{self, NO_CALL};
+use super::message::{self, NO_CALL_NUMBER};
 use crate::base::codec;
 use crate::base::id::{BootId, NodeId};
 use crate::node::protocol::Incoming;
@@ -73,14 +73,14 @@ fn encode_announcement(node: NodeId, lineage: Lineage, content: Option<Entry>) -
     let announcement = Entry::of_command(Position::default(), Extension::SenderLineage(lineage).encode());
     let reply = Reply::Entries([announcement].into_iter().chain(content).collect());
     Message::Forwarded {
-        call: CallId { node, boot: BootId::default(), number: NO_CALL },
+        call: CallId { node, boot: BootId::default(), number: NO_CALL_NUMBER },
         reply: Box::new(reply),
     }
 }
 
 /// Returns the sender of an announcement, its lineage, and the entries after it.
 fn decode_announcement(message: &Message) -> Option<(NodeId, Lineage, &[Entry])> {
-    let Message::Forwarded { call: CallId { node, number: NO_CALL, .. }, reply } = message else {
+    let Message::Forwarded { call: CallId { node, number: NO_CALL_NUMBER, .. }, reply } = message else {
         return None;
     };
     let Reply::Entries(entries) = &**reply else { return None };

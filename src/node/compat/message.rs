@@ -19,7 +19,7 @@ use crate::raft::{Content, Entry, Membership, Position};
 const PROBE_BIT: u64 = 1 << 63;
 
 /// A call number that is never assigned. It marks a message or an item that belongs to no call.
-pub(super) const NO_CALL: u64 = 0;
+pub(super) const NO_CALL_NUMBER: u64 = 0;
 
 // The kinds of a `StateMessage`. Such a message travels as the chunk of a snapshot at index 0, which cannot exist. The length
 // of that snapshot carries the kind, and the offset of the chunk carries the message's number or index.
@@ -65,9 +65,9 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
 
 /// Encodes a message of the process with this node ID and boot number.
 pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) -> Message {
-    let unused_call_id = CallId { node, boot, number: NO_CALL };
+    let unused_call_id = CallId { node, boot, number: NO_CALL_NUMBER };
     let no_position = Position::default();
-    let encode_extension = |extension| encode_extensions(unused_call_id, no_position, [extension]);
+    let single_extension = |extension| encode_extensions(unused_call_id, no_position, [extension]);
     match message {
         PeerMessage::Formation(message) => Message::Formation(message),
         PeerMessage::Raft(message) => Message::Raft(message),
@@ -93,7 +93,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::Beat(heartbeat) => Message::Beat(heartbeat),
         PeerMessage::Alterations(alterations) => Message::Alterations(alterations),
         PeerMessage::Replicas(ReplicaMessage::OutOfRangeResponse(response)) => {
-            encode_extension(Extension::OutOfRangeResponse(response))
+            single_extension(Extension::OutOfRangeResponse(response))
         }
         PeerMessage::Replicas(message) => Message::Records(records::encode_replica_message(message)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
@@ -103,19 +103,19 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
                 .chain(initial_state.map(Extension::InitialState));
             encode_extensions(CallId { boot, ..unused_call_id }, no_position, extensions)
         }
-        PeerMessage::Behind => encode_extension(Extension::Behind),
-        PeerMessage::EqualAges => encode_extension(Extension::EqualAges),
-        PeerMessage::Fitness(fitness) => encode_extension(Extension::Fitness(fitness)),
-        PeerMessage::CommandLimit(limit) => encode_extension(Extension::CommandLimit(limit)),
-        PeerMessage::HashPoll(poll) => encode_extension(Extension::HashPoll(poll)),
-        PeerMessage::Greeting(greeting) => encode_extension(Extension::Greeting(greeting)),
-        PeerMessage::Sighting(sighting) => encode_extension(Extension::Sighting(sighting)),
-        PeerMessage::Unreached(members) => encode_extension(Extension::Unreached(members)),
-        PeerMessage::Superseded(later_lineage) => encode_extension(Extension::Superseded(later_lineage)),
-        PeerMessage::DiskQuery(query) => encode_extension(Extension::DiskQuery(query)),
-        PeerMessage::DiskReport(report) => encode_extension(Extension::DiskReport(report)),
+        PeerMessage::Behind => single_extension(Extension::Behind),
+        PeerMessage::EqualAges => single_extension(Extension::EqualAges),
+        PeerMessage::Fitness(fitness) => single_extension(Extension::Fitness(fitness)),
+        PeerMessage::CommandLimit(limit) => single_extension(Extension::CommandLimit(limit)),
+        PeerMessage::HashPoll(poll) => single_extension(Extension::HashPoll(poll)),
+        PeerMessage::Greeting(greeting) => single_extension(Extension::Greeting(greeting)),
+        PeerMessage::Sighting(sighting) => single_extension(Extension::Sighting(sighting)),
+        PeerMessage::Unreached(members) => single_extension(Extension::Unreached(members)),
+        PeerMessage::Superseded(later_lineage) => single_extension(Extension::Superseded(later_lineage)),
+        PeerMessage::DiskQuery(query) => single_extension(Extension::DiskQuery(query)),
+        PeerMessage::DiskReport(report) => single_extension(Extension::DiskReport(report)),
         PeerMessage::OlderCluster { node, is_final } => {
-            encode_extension(Extension::OlderCluster { node, is_final })
+            single_extension(Extension::OlderCluster { node, is_final })
         }
         PeerMessage::ClusterAge { time, listing, applied } => {
             encode_extensions(unused_call_id, applied, [Extension::ClusterAge { time, node, listing }])
@@ -203,7 +203,7 @@ fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
     let mut proposals = Vec::with_capacity(items.len());
     let mut sender = None;
     for (call, proposal) in items {
-        if call.number != NO_CALL {
+        if call.number != NO_CALL_NUMBER {
             proposals.push((call, Submitted { sender: sender.clone(), proposal }));
         } else if let Some(bytes) = proposal.command()
             && let Some(Tagged::Sender(next_sender)) = Tagged::decode(bytes)

@@ -8,9 +8,9 @@ use crate::base::features::DISK_FULL_REJECTION;
 use crate::base::payload;
 use crate::node::Rejection;
 
-const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
-const DENIED: &str = "access denied: ";
-const ONLY_COPY: &str = "the removal would lose records: ";
+const QUERY_PANICKED_PREFIX: &str = "the state machine panicked on this query: ";
+const DENIED_PREFIX: &str = "access denied: ";
+const ONLY_COPY_PREFIX: &str = "the removal would lose records: ";
 
 /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
 fn disk_full_carrier() -> Rejection {
@@ -29,11 +29,11 @@ pub(in crate::node) fn encode(rejection: Rejection, feature_level: u16) -> Rejec
 /// Returns the rejection that a released variant carries, or else that variant.
 pub(crate) fn decode(rejection: Rejection) -> Rejection {
     let Rejection::NotRecorded(text) = &rejection else { return rejection };
-    if let Some(text) = text.strip_prefix(QUERY_PANICKED) {
+    if let Some(text) = text.strip_prefix(QUERY_PANICKED_PREFIX) {
         Rejection::QueryPanicked(text.to_owned())
-    } else if let Some(text) = text.strip_prefix(DENIED) {
+    } else if let Some(text) = text.strip_prefix(DENIED_PREFIX) {
         Rejection::Denied(text.to_owned())
-    } else if let Some(text) = text.strip_prefix(ONLY_COPY) {
+    } else if let Some(text) = text.strip_prefix(ONLY_COPY_PREFIX) {
         Rejection::OnlyCopy(text.to_owned())
     } else if rejection == disk_full_carrier() {
         Rejection::DiskFull
@@ -47,11 +47,11 @@ pub(in crate::node) fn serialize<S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     let (prefix, text) = if let Rejection::QueryPanicked(text) = rejection {
-        (QUERY_PANICKED, text)
+        (QUERY_PANICKED_PREFIX, text)
     } else if let Rejection::Denied(text) = rejection {
-        (DENIED, text)
+        (DENIED_PREFIX, text)
     } else if let Rejection::OnlyCopy(text) = rejection {
-        (ONLY_COPY, text)
+        (ONLY_COPY_PREFIX, text)
     } else {
         return rejection.serialize(serializer);
     };

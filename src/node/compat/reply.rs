@@ -15,7 +15,9 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
         NodeReply::Health(status, health) => envelope::encode(&(status, health.to_fields())),
         NodeReply::Lineage(lineage) => envelope::encode(lineage),
         NodeReply::Enrollment(response) => envelope::encode(response),
-        NodeReply::Exported { key, result, data } => Tagged::Exported(*key, *result).encode_with_data(data),
+        NodeReply::Exported { export_id, result, data } => {
+            Tagged::Exported(*export_id, *result).encode_with_data(data)
+        }
         NodeReply::Policy(policy) => grants::encode_policy(policy),
         NodeReply::Access(answer) => grants::encode_answer(answer),
         NodeReply::VirtualNodes(count) => envelope::encode(count),

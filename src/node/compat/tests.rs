@@ -166,7 +166,7 @@ fn replies_keep_their_bytes() {
     let pending = EnrollmentResponse::Pending;
     assert_eq!(check("enrollment", NodeReply::Enrollment(&pending)).node_answer(), Some(pending));
     let reply =
-        check("exported", NodeReply::Exported { key: 9, result: ExportResult::Opened, data: b"data" });
+        check("exported", NodeReply::Exported { export_id: 9, result: ExportResult::Opened, data: b"data" });
     assert_eq!(reply.exported(), Some((ExportResult::Opened, "data".into())));
     assert_eq!(check("policy", NodeReply::Policy(&Policy::default())).node_answer(), Some(Policy::default()));
     let error = PolicyError::FeatureLevel;
@@ -332,7 +332,7 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ),
         ("piece-read", JobResult::ChunkRead { to: id(2), chunk: "piece".into() }),
         ("database-failed", JobResult::DatabaseFailed("broken".to_owned())),
-        ("exported", JobResult::Exported { key: 9, result: ExportResult::Opened, data: "data".into() }),
+        ("exported", JobResult::Exported { export_id: 9, result: ExportResult::Opened, data: "data".into() }),
         ("metadata-encoded", JobResult::MetadataEncoded { job, metadata: Some("metadata".into()) }),
         ("metadata-not-encoded", JobResult::MetadataEncoded { job, metadata: None }),
     ]
@@ -372,7 +372,7 @@ fn ids_keep_their_bits() {
         Reader::from(golden.check("repair-read", &ReadId::from(Reader::Repair(4)))),
         Reader::Repair(4)
     );
-    assert_eq!(ids::job_in(golden.check("forwarded", &ids::forwarded(4))), None);
+    assert_eq!(ids::decode_job(golden.check("forwarded", &ids::encode_forwarded(4))), None);
     golden.finish();
 }
 
@@ -400,10 +400,10 @@ fn envelope_is_never_mistaken_for_a_query_or_for_another_kind() {
     assert_eq!(decode(envelope::encode(&200_u32)), RemoteRequest::Unknown);
     assert_eq!(decode(envelope::encode(&Tagged::Sender(sender()))), RemoteRequest::Illegal);
     let request = NodeRequest::ChangePolicy(access::Change::Unrestrict(sender().principal)).encode();
-    let (variant, rest) = request[envelope::MARK.len()..].split_first().unwrap();
+    let (variant, rest) = request[envelope::MAGIC.len()..].split_first().unwrap();
     // The long encodings of a variant's number begin with the bytes of an exchange.
     for long in [&[251, *variant, 0][..], &[252, *variant, 0, 0, 0], &[253, *variant, 0, 0, 0, 0, 0, 0, 0]] {
-        assert_eq!(decode([envelope::MARK, long, rest].concat().into()), RemoteRequest::Unknown, "{long:?}");
+        assert_eq!(decode([envelope::MAGIC, long, rest].concat().into()), RemoteRequest::Unknown, "{long:?}");
     }
 }
 

@@ -28,8 +28,8 @@ pub(crate) enum JobResult {
     ChunkRead { to: NodeId, chunk: Bytes },
     /// The database has failed, with this message.
     DatabaseFailed(String),
-    /// A step of the export with this key has ended.
-    Exported { key: u64, result: ExportResult, data: Bytes },
+    /// A step of the export with this ID has ended.
+    Exported { export_id: u64, result: ExportResult, data: Bytes },
     /// The search for a reassignment plan has ended.
     RepairsFound { job: JobId, repairs: Repairs },
     /// The metadata was encoded for clients.

@@ -94,7 +94,7 @@ pub(crate) enum NodeRequest {
     Enroll(EnrollmentRequest),
     /// Reply as soon as this index is applied.
     AwaitApplied(LogIndex),
-    /// A request about the export with this key.
+    /// A request about the export with this ID.
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
@@ -149,9 +149,9 @@ pub(crate) enum NodeReply<'a> {
     Health(&'a MachineStatus, &'a Health),
     Lineage(Option<Lineage>),
     Enrollment(&'a EnrollmentResponse),
-    /// The result of a request about the export with this key, and the exported bytes.
+    /// The result of a request about the export with this ID, and the exported bytes.
     Exported {
-        key: u64,
+        export_id: u64,
         result: ExportResult,
         data: &'a [u8],
     },

@@ -59,7 +59,7 @@ impl Proposals {
     /// Returns the request ID under which the proposal of another node is answered.
     pub(in crate::node) fn assign_id(&mut self, from: NodeId, call: CallId) -> RequestId {
         self.last_forwarded_number += 1;
-        let id = compat::ids::forwarded(self.last_forwarded_number);
+        let id = compat::ids::encode_forwarded(self.last_forwarded_number);
         self.forwarders.insert(id, (from, call));
         id
     }

@@ -81,8 +81,8 @@ impl Core<'_> {
             }
             JobResult::ChunkRead { to, chunk } => state.state_transfer.handle_chunk_read(cx, to, chunk),
             JobResult::DatabaseFailed(reason) => self.halt(Halt::DatabaseFailed { reason }),
-            JobResult::Exported { key, result, data } => {
-                state.exports.handle_result(cx, key, result, &data);
+            JobResult::Exported { export_id, result, data } => {
+                state.exports.handle_result(cx, export_id, result, &data);
                 if result == ExportResult::Complete {
                     cx.database.record_success(DatabaseReader::Backup);
                 } else if result == ExportResult::Failed {

@@ -142,8 +142,8 @@ impl Core<'_> {
             {
                 self.cx.reject(Rejection::Unconfirmed)
             }
-            NodeRequest::Export(key, request) => {
-                return self.state.exports.handle_request(&mut self.cx, id, key, request);
+            NodeRequest::Export(export_id, request) => {
+                return self.state.exports.handle_request(&mut self.cx, id, export_id, request);
             }
             NodeRequest::Enroll(request) => {
                 let active_members = self.state.member_tracker.active_members(&self.cx);

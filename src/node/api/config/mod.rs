@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::start_error::{LimitError, RACK_BYTES_MAX, StartError, TIME_MIN};
+use super::start_error::{INTERVAL_MIN, LimitError, RACK_BYTES_MAX, StartError};
 use crate::base::id::{BootId, ClusterName, NodeId, PeerName};
 use crate::base::primitives::to_u64;
 use crate::formation::{LISTENING_TIME, NAME_CACHE_TIME};
@@ -75,7 +75,7 @@ impl Config {
     ///
     /// Returns the error for the first invalid setting.
     pub fn validate(&self) -> Result<(), StartError> {
-        let config = self.clone().checked()?;
+        let config = self.clone().into_validated()?;
         if let Some(gossip) = &config.gossip {
             let first_boot = BootId::default().next();
             gossip.swim_config(config.id, first_boot, Vec::new()).validate()?;
@@ -88,7 +88,7 @@ impl Config {
     /// # Errors
     ///
     /// [`StartError`] for the first invalid setting.
-    pub(crate) fn checked(mut self) -> Result<Config, StartError> {
+    pub(crate) fn into_validated(mut self) -> Result<Config, StartError> {
         self.timing.validate()?;
         self.flow.validate()?;
         self.limits.validate()?;
@@ -110,9 +110,9 @@ fn check_above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError
     Ok(())
 }
 
-fn check_long_enough(settings: &[(&'static str, Duration)]) -> Result<(), LimitError> {
+fn check_intervals(settings: &[(&'static str, Duration)]) -> Result<(), LimitError> {
     for &(name, duration) in settings {
-        if duration < TIME_MIN {
+        if duration < INTERVAL_MIN {
             return Err(LimitError::TooShort { name, found: duration });
         }
     }
@@ -169,7 +169,7 @@ impl Partitioning {
         }
         self.settings.validate()?;
         let replicas::Settings { replica, wait_max, unwritten_bytes_max, waiting_max, .. } = self.replicas;
-        check_long_enough(&[
+        check_intervals(&[
             ("beat_interval", beat_interval),
             ("wait_max", wait_max),
             ("lag_max", replica.lag_max),
