@@ -26,6 +26,7 @@
 //! struct Lobby {
 //!     /// The name of each player, by the session of the player's client.
 //!     players: BTreeMap<LogIndex, Bytes>,
+//!     /// The keys are the names of players. A key has no value, and exists while the player is online.
 //!     history: History<()>,
 //! }
 //!
@@ -34,9 +35,14 @@
 //!         Lobby { players: BTreeMap::new(), history: History::begin(LogIndex::default()) }
 //!     }
 //!
-//!     fn record(&mut self, at: LogIndex, name: Bytes, is_online: bool) {
-//!         let (before, after) = if is_online { (None, Some(())) } else { (Some(()), None) };
-//!         self.history.record(Change { at, key: name, before, after }, 0);
+//!     fn record_login(&mut self, at: LogIndex, name: Bytes) {
+//!         let value_bytes = 0;
+//!         self.history.record(Change { at, key: name, before: None, after: Some(()) }, value_bytes);
+//!     }
+//!
+//!     fn record_logout(&mut self, at: LogIndex, name: Bytes) {
+//!         let value_bytes = 0;
+//!         self.history.record(Change { at, key: name, before: Some(()), after: None }, value_bytes);
 //!     }
 //! }
 //!
@@ -46,45 +52,49 @@
 //!         let Some(session) = context.session else { return Bytes::from("this command needs a session") };
 //!         let name = Bytes::copy_from_slice(name);
 //!         if let Some(previous) = self.players.insert(session, name.clone()) {
-//!             self.record(context.index, previous, false);
+//!             self.record_logout(context.index, previous);
 //!         }
-//!         self.record(context.index, name, true);
+//!         self.record_login(context.index, name);
 //!         self.history.trim();
 //!         Bytes::new()
 //!     }
 //!
-//!     /// Required by the trait, although the node reaches only `apply_in`.
+//!     /// Required by the trait, although the node calls only `apply_in`.
 //!     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-//!         self.apply_in(&Context::new(index, 1), command)
+//!         let feature_level = 1;
+//!         self.apply_in(&Context::new(index, feature_level), command)
 //!     }
 //!
 //!     fn session_ended(&mut self, context: &Context, session: LogIndex) {
 //!         if let Some(name) = self.players.remove(&session) {
-//!             self.record(context.index, name, false);
+//!             self.record_logout(context.index, name);
 //!             self.history.trim();
 //!         }
 //!     }
 //!
-//!     /// Clients may have seen changes that were lost, so their positions become invalid.
+//!     /// A recovery can lose changes that clients have seen, so all watches must start over.
 //!     fn recovered(&mut self, context: &Context) {
 //!         self.history = History::begin(context.index);
 //!     }
 //!
 //!     /// The query is a log index. The result has the changes after it.
-//!     fn query(&self, after: &[u8]) -> Bytes {
-//!         self.query_again(after, LogIndex::default())
+//!     fn query(&self, query: &[u8]) -> Bytes {
+//!         self.query_again(query, LogIndex::default())
 //!     }
 //!
-//!     fn query_again(&self, after: &[u8], seen: LogIndex) -> Bytes {
-//!         let after: LogIndex = codec::decode(after).unwrap_or_default();
-//!         let changes = self.history.after(after.max(seen)).map(Iterator::collect::<Vec<_>>);
+//!     /// Answers a query that has waited. No key has changed up to `unchanged_until`.
+//!     fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
+//!         let after: LogIndex = codec::decode(query).unwrap_or_default();
+//!         let changes = self.history.after(after.max(unchanged_until)).map(Vec::from_iter);
 //!         codec::encode(&changes).into()
 //!     }
 //!
 //!     /// If there is no change yet, the query waits for the empty prefix, which matches every key.
-//!     fn waits_for(&self, after: &[u8]) -> Option<Bytes> {
-//!         let has_changes = self.history.after(codec::decode(after).ok()?).ok()?.next().is_some();
-//!         (!has_changes).then(Bytes::new)
+//!     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+//!         let after: LogIndex = codec::decode(query).ok()?;
+//!         // If the changes are compacted, the query is answered at once.
+//!         let Ok(mut changes) = self.history.after(after) else { return None };
+//!         if changes.next().is_some() { None } else { Some(Bytes::new()) }
 //!     }
 //!
 //!     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
@@ -141,8 +151,9 @@ pub struct Change<V> {
 pub struct Compacted {
     /// The requested index.
     pub after: LogIndex,
-    /// Lowest index after which the history is complete. If the cluster has never reached `after`, this is the last
-    /// index of its log.
+    /// The compaction index: the history is complete only after it.
+    ///
+    /// If `after` is from another cluster and beyond the end of this cluster's log, this is the last index of that log.
     pub kept: LogIndex,
 }
 
@@ -157,11 +168,11 @@ fn describe_compacted(after: LogIndex, kept: LogIndex) -> String {
 /// The most recent changes to a state machine's keys, in log order.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct History<V> {
-    /// Changes, each with its size in bytes. Copies of the history share them.
+    /// Each change with the size of its key and values in bytes, oldest first. Clones of the history share the changes.
     changes: VecDeque<(Arc<Change<V>>, usize)>,
-    /// Sum of those sizes.
+    /// Total size of `changes` in bytes.
     bytes: usize,
-    /// The history is complete after this index. The changes up to it are unknown or compacted.
+    /// The compaction index. The history is complete after it, and the changes up to it are dropped or unknown.
     kept: LogIndex,
 }
 
@@ -172,7 +183,7 @@ impl<V> History<V> {
         History { changes: VecDeque::new(), bytes: 0, kept: index }
     }
 
-    /// Appends a change whose values take `value_bytes` bytes. Call [`trim`](History::trim) after each command.
+    /// Appends a change whose two values take `value_bytes` together. Call [`trim`](History::trim) after each command.
     pub fn record(&mut self, change: Change<V>, value_bytes: usize) {
         let change_bytes = value_bytes + change.key.len();
         self.bytes += change_bytes;
@@ -183,29 +194,35 @@ impl<V> History<V> {
     ///
     /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
-        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
+        while self.exceeds_limits(CHANGE_BYTES_MAX) {
             let Some((oldest_change, _)) = self.changes.front() else { return };
             let Some((newest_change, _)) = self.changes.back() else { return };
-            if oldest_change.at == newest_change.at {
+            let is_single_command = oldest_change.at == newest_change.at;
+            if is_single_command {
                 return;
             }
-            let index = oldest_change.at;
-            self.drop_through(index, &mut |_| {});
+            self.drop_through(oldest_change.at, |_dropped| {});
         }
     }
 
-    /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
-    /// one to `on_dropped`, in order.
+    /// Like [`trim`](History::trim), but with the size limit `bytes_max`, and it may also drop the last command.
+    ///
+    /// Passes each dropped change to `on_dropped`, in order.
     pub(crate) fn trim_to(&mut self, bytes_max: usize, mut on_dropped: impl FnMut(&Change<V>)) {
-        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > bytes_max {
+        while self.exceeds_limits(bytes_max) {
             let Some((oldest_change, _)) = self.changes.front() else { return };
-            let index = oldest_change.at;
-            self.drop_through(index, &mut on_dropped);
+            self.drop_through(oldest_change.at, &mut on_dropped);
         }
     }
 
-    /// Deletes all changes of the command at `index`, so that clients see a command completely or not at all.
-    fn drop_through(&mut self, index: LogIndex, on_dropped: &mut impl FnMut(&Change<V>)) {
+    fn exceeds_limits(&self, bytes_max: usize) -> bool {
+        // The simulator can lower a limit with its `Knob`.
+        let changes_max = Knob::HistoryChanges.or(CHANGES_MAX);
+        self.changes.len() > changes_max || self.bytes > bytes_max
+    }
+
+    /// Drops all changes up to and including `index`, so that clients see a command completely or not at all.
+    fn drop_through(&mut self, index: LogIndex, mut on_dropped: impl FnMut(&Change<V>)) {
         while let Some((change, change_bytes)) = self.changes.pop_front_if(|(change, _)| change.at <= index) {
             self.bytes -= change_bytes;
             on_dropped(&change);
@@ -219,7 +236,7 @@ impl<V> History<V> {
         let command_changes =
             self.changes.iter().rev().take_while(|(change, _)| change.at == newest_change.at);
         let command_bytes: usize = command_changes.map(|(_, change_bytes)| change_bytes).sum();
-        (command_bytes > bytes_max).then_some(newest_change.at)
+        if command_bytes > bytes_max { Some(newest_change.at) } else { None }
     }
 
     /// Returns the size of the changes in bytes.
@@ -232,7 +249,7 @@ impl<V> History<V> {
         self.changes.len()
     }
 
-    /// Returns the lowest index after which the history is complete.
+    /// Returns the compaction index: the lowest index after which the history is complete.
     #[must_use]
     pub fn kept(&self) -> LogIndex {
         self.kept
@@ -252,17 +269,18 @@ impl<V> History<V> {
 
     /// Returns those changes after `index` that have not been compacted, in order.
     ///
-    /// Some may be at [`kept`](Self::kept) itself: one log entry can end several sessions and then apply a command, and the
-    /// history is trimmed after each of these steps.
+    /// They can include changes at the compaction index itself. One log entry can end several sessions and then apply a
+    /// command, and the history is trimmed after each of these steps, so a trim can drop only a part of its changes.
     pub(crate) fn retained_after(&self, index: LogIndex) -> impl Iterator<Item = &Change<V>> {
         let first_position = self.changes.partition_point(|(change, _)| change.at <= index);
-        self.changes.range(first_position..).map(|(change, _)| &**change)
+        self.changes.range(first_position..).map(|(change, _)| Arc::as_ref(change))
     }
 
     /// Returns the keys that changed after `index`, or `None` if any of those changes have been compacted.
     #[must_use]
     pub fn keys_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
-        Some(self.after(index).ok()?.map(|change| change.key.clone()).collect())
+        let changes = self.after(index).ok()?;
+        Some(changes.map(|change| change.key.clone()).collect())
     }
 }
 

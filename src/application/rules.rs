@@ -8,7 +8,7 @@ use core::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of a state machine whose log has activated no other.
+/// The lowest version of a state machine. It is active until the log activates another.
 pub(super) const FIRST_VERSION: u16 = 1;
 
 /// The name of a state machine, and the range of its versions that a binary supports.
@@ -16,7 +16,7 @@ pub(super) const FIRST_VERSION: u16 = 1;
 /// The name keeps a node with a different state machine out of the cluster. The versions make rolling upgrades safe:
 /// the leader activates the next version with a log entry once every member supports it, so all nodes switch at the
 /// same index. The state machine selects its behavior by [`Context::version`](crate::state_machine::Context::version).
-/// Both need feature level 4. See `docs/develop/versioning.md`.
+/// Names and versions need feature level 4. See `docs/develop/versioning.md`.
 ///
 /// The default has no name and supports only version 1.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -33,7 +33,8 @@ pub struct Rules {
 
 impl Default for Rules {
     fn default() -> Rules {
-        Rules::new("", 1..=1)
+        let no_name = String::new();
+        Rules::new(no_name, FIRST_VERSION..=FIRST_VERSION)
     }
 }
 
@@ -43,8 +44,10 @@ impl Rules {
     /// All nodes of a cluster must use the same name. To change it later, use [`formerly`](Rules::formerly).
     #[must_use]
     pub fn new(name: impl Into<String>, versions: RangeInclusive<u16>) -> Rules {
-        let oldest = (*versions.start()).max(FIRST_VERSION);
-        Rules { name: name.into(), oldest, latest: (*versions.end()).max(oldest), former: None }
+        // An invalid range is corrected: version 0 does not exist, and at least one version is supported.
+        let oldest = u16::max(*versions.start(), FIRST_VERSION);
+        let latest = u16::max(*versions.end(), oldest);
+        Rules { name: name.into(), oldest, latest, former: None }
     }
 
     /// Declares a previous name of the state machine, so that this binary can take over a cluster that uses it.
@@ -60,7 +63,7 @@ impl Rules {
     /// Returns the name of the state machine, or `None` if it has no name.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        (!self.name.is_empty()).then_some(&*self.name)
+        if self.name.is_empty() { None } else { Some(&self.name) }
     }
 
     /// Returns the versions that this binary supports.
@@ -100,7 +103,9 @@ impl Rules {
         is_unnamed || self.has_or_had_name(&other.name) || other.has_or_had_name(&self.name)
     }
 
-    /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
+    /// Checks that this binary can replay a command that was logged while `active` was the active version.
+    ///
+    /// `active` is `None` if the log had activated no version yet.
     pub(crate) fn check_replay(&self, active: Option<&RulesInForce>) -> Result<(), OtherRules> {
         let version = active.map_or(FIRST_VERSION, |active| active.version);
         if self.versions().contains(&version) {
@@ -111,8 +116,14 @@ impl Rules {
 
     /// Returns whether this binary has a later version or a new name to activate.
     pub(crate) fn is_ahead_of(&self, active: Option<&RulesInForce>) -> bool {
-        let is_ahead = |active: &RulesInForce| active.name != self.name || active.version < self.latest;
-        !self.name.is_empty() && active.is_none_or(is_ahead)
+        if self.name.is_empty() {
+            // A state machine without a name has no versions.
+            return false;
+        }
+        match active {
+            Some(active) => active.name != self.name || active.version < self.latest,
+            None => true,
+        }
     }
 
     /// Returns whether `next` has the current name of this binary and a version that it supports.
@@ -122,8 +133,9 @@ impl Rules {
 
     /// Returns the version that a leader with this binary activates next, and whether all members support it.
     ///
-    /// `active` is `None` if the log has activated no version yet. `member_rules` has the rules of each member, or `None` if they
-    /// are unknown. `is_new_cluster` means that the cluster has not applied any command yet.
+    /// * `active` is `None` if the log has activated no version yet.
+    /// * `member_rules` has the rules of each member's binary, or `None` for a member that has not reported them.
+    /// * `is_new_cluster` means that the cluster has not applied any command yet.
     pub(crate) fn next(
         &self,
         active: Option<&RulesInForce>,
@@ -133,29 +145,33 @@ impl Rules {
         if !self.is_ahead_of(active) {
             return NextVersion::None;
         }
-        let oldest_common_version =
-            member_rules.iter().flatten().map(|rules| rules.oldest).fold(self.oldest, u16::max);
         let version = match active {
-            None if is_new_cluster => oldest_common_version,
+            // A new cluster can skip the versions that some member no longer supports.
+            None if is_new_cluster => {
+                let known_rules = member_rules.iter().flatten();
+                known_rules.map(|rules| rules.oldest).fold(self.oldest, u16::max)
+            }
+            // The earlier commands were applied with the first version, so that one is recorded first.
             None => FIRST_VERSION,
             // A new name is activated first, with the same version.
             Some(active) if active.name != self.name => active.version,
             Some(active) => active.version + 1,
         };
-        let next = RulesInForce::new(&*self.name, version);
-        let is_ready = member_rules.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
-        if is_ready { NextVersion::Ready(next) } else { NextVersion::Unsupported(next) }
+        let next = RulesInForce::new(self.name.clone(), version);
+        let is_supported_by_all =
+            member_rules.iter().all(|rules| rules.is_some_and(|rules| rules.can_activate(&next)));
+        if is_supported_by_all { NextVersion::Ready(next) } else { NextVersion::Unsupported(next) }
     }
 }
 
 /// The next version for a leader to activate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum NextVersion {
-    /// The latest version of the leader's binary is active, or the state machine has no name.
+    /// There is nothing to activate: the leader's latest version is active, or the state machine has no name.
     None,
-    /// Not all members are known to support the next one.
+    /// This version is next, but not all members are known to support it.
     Unsupported(RulesInForce),
-    /// All members support the next one.
+    /// This version is next, and all members support it.
     Ready(RulesInForce),
 }
 
@@ -177,7 +193,7 @@ impl RulesInForce {
     }
 }
 
-/// This binary does not support the cluster's state machine or its version.
+/// The error that this binary does not support the cluster's state machine or its version.
 ///
 /// The data directory is unchanged, and a compatible binary can start from it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]

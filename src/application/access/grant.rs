@@ -1,4 +1,4 @@
-//! [`Grant`]: access to the resources of one kind that have a prefix or a name.
+//! [`Grant`]: access to resources of one kind, selected by a prefix of their names or by an exact name.
 
 use core::fmt;
 use core::str::FromStr;
@@ -40,11 +40,12 @@ pub enum Resource {
     Topic,
     /// Consumer groups and their positions.
     Group,
-    /// Whatever the [`Authorizer`](super::Authorizer) of your state machine names.
+    /// Resources that the [`Authorizer`](super::Authorizer) of your state machine defines.
     Custom,
-    /// The right to append records to topics. Write access allows that and nothing else, and read access allows nothing.
+    /// Topics, but only for appending records. Grant it with [`Access::Write`]; [`Access::Read`] allows nothing.
     ///
-    /// Write access to a [`Topic`](Self::Topic) includes it, so [`Grant::all`] and `FromStr` omit it. It needs feature level 7.
+    /// It needs feature level 7. Write access to a [`Topic`](Self::Topic) already allows appending, so [`Grant::all`]
+    /// omits this kind, and `FromStr` does not parse it.
     ///
     /// ```
     /// use rivven_cluster::access::{Access, Grant, Resource};
@@ -56,7 +57,6 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// All kinds except `Produce`, which write access to `Topic` includes.
     const ALL_EXCEPT_PRODUCE: [Resource; 5] =
         [Resource::Key, Resource::Lock, Resource::Topic, Resource::Group, Resource::Custom];
 
@@ -93,13 +93,13 @@ impl FromStr for Resource {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub struct Grant {
-    /// Whether the client may only read.
+    /// Whether the client may read, or also write.
     pub access: Access,
     /// The kind of resource.
     pub resource: Resource,
-    /// The prefix. The empty one matches every name.
+    /// The prefix of the names that the grant matches, or the whole name if `is_exact`. An empty prefix matches all.
     pub prefix: String,
-    /// Whether `prefix` is a whole name, and matches no longer one.
+    /// Whether the grant matches only the name that equals `prefix`.
     pub is_exact: bool,
 }
 
@@ -116,7 +116,7 @@ impl Grant {
         Grant { access, resource, prefix: name.into(), is_exact: true }
     }
 
-    /// Returns a grant for each kind of resource, all with the same prefix.
+    /// Returns a grant for each kind of resource except [`Resource::Produce`], all with the same prefix.
     #[must_use]
     pub fn all(access: Access, prefix: &str) -> Vec<Grant> {
         Resource::ALL_EXCEPT_PRODUCE
@@ -125,7 +125,7 @@ impl Grant {
             .collect()
     }
 
-    /// Returns the lowest feature level whose releases can decode this grant.
+    /// Returns the feature level that this grant needs. Below it, some nodes may be unable to decode the grant.
     pub(crate) fn level(&self) -> u16 {
         if self.resource == Resource::Produce {
             PRODUCE_GRANTS
@@ -136,9 +136,10 @@ impl Grant {
         }
     }
 
-    /// Returns whether this grant gives at least this access to the names that it matches.
+    /// Returns whether this grant allows `access` to the kind `resource`. The caller still has to match the name.
     pub(super) fn allows(&self, access: Access, resource: Resource) -> bool {
         if resource == Resource::Produce {
+            // Producing is always a write, and write access to a topic includes it.
             return self.access == Access::Write
                 && matches!(self.resource, Resource::Produce | Resource::Topic);
         }
@@ -147,7 +148,8 @@ impl Grant {
 
     /// Returns whether these grants give write access to all names of every kind of resource.
     pub(super) fn is_full_access(grants: &[Grant]) -> bool {
-        Grant::all(Access::Write, "").iter().all(|needed| grants.contains(needed))
+        let empty_prefix = "";
+        Grant::all(Access::Write, empty_prefix).iter().all(|required| grants.contains(required))
     }
 }
 
@@ -161,27 +163,30 @@ impl fmt::Display for Grant {
     }
 }
 
-/// A grant in JSON and other text formats.
+/// A grant in JSON and other text formats. The prefix is borrowed for serializing, and owned for deserializing.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "Grant")]
-struct TextGrant<T> {
+struct TextGrant<Prefix> {
     access: Access,
     resource: Resource,
-    prefix: T,
+    prefix: Prefix,
+    /// Omitted if it is `false`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     exact: bool,
 }
 
-/// A grant in the log and on the wire, where a struct cannot gain a field.
+/// A grant in the log and on the wire.
+///
+/// That format cannot add a field to a released struct, so `is_exact` is encoded as a variant of `access`.
 #[derive(Deserialize, Serialize)]
 #[serde(rename = "Grant")]
-struct BinaryGrant<T> {
+struct BinaryGrant<Prefix> {
     access: BinaryAccess,
     resource: Resource,
-    prefix: T,
+    prefix: Prefix,
 }
 
-/// An [`Access`], and whether it is exact. Feature level 5 has the first two variants.
+/// The [`Access`] of a grant, and whether the grant is exact. `Read` and `Write` are for prefixes.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum BinaryAccess {
@@ -196,12 +201,15 @@ impl Serialize for Grant {
         if serializer.is_human_readable() {
             return TextGrant { access, resource, prefix, exact: is_exact }.serialize(serializer);
         }
-        let access = match access {
-            _ if is_exact => BinaryAccess::Exact(access),
-            Access::Read => BinaryAccess::Read,
-            Access::Write => BinaryAccess::Write,
+        let binary_access = if is_exact {
+            BinaryAccess::Exact(access)
+        } else {
+            match access {
+                Access::Read => BinaryAccess::Read,
+                Access::Write => BinaryAccess::Write,
+            }
         };
-        BinaryGrant { access, resource, prefix }.serialize(serializer)
+        BinaryGrant { access: binary_access, resource, prefix }.serialize(serializer)
     }
 }
 

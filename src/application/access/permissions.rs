@@ -1,4 +1,4 @@
-//! What a restricted client may do, and the hook with which a state machine checks that.
+//! The [`Permissions`] of a restricted client, and the [`Authorizer`] with which a state machine checks them.
 
 use core::fmt;
 use std::sync::Arc;
@@ -6,10 +6,11 @@ use std::sync::Arc;
 use super::denial::Denial;
 use super::grant::{Access, Grant, Resource};
 use super::principal::Principal;
+use crate::application::rules::FIRST_VERSION;
 use crate::base::features::ACCESS_CONTROL;
 use crate::base::id::LogIndex;
 
-/// Maximum number of bytes of a key that a denial repeats.
+/// Maximum number of bytes of a resource's name that a denial quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
 /// The grants of a restricted client, as an [`Authorizer`] sees them for one command or query.
@@ -18,12 +19,13 @@ const QUOTED_BYTES_MAX: usize = 128;
 pub struct Permissions<'a> {
     /// The client.
     pub caller: &'a Principal,
-    /// Its grants for prefixes. [`names`](Self::names) has the exact ones, and those for producing are omitted.
+    /// The client's grants for prefixes, except those for [`Resource::Produce`]. See also [`names`](Self::names).
     pub grants: &'a [Grant],
-    /// The rest of its grants, which need a feature level above [`ACCESS_CONTROL`]. They are kept out of `grants`,
-    /// where an authorizer would mistake an exact grant for a prefix.
+    /// The client's exact grants and those for producing, which need a feature level above [`ACCESS_CONTROL`].
+    ///
+    /// They are kept out of `grants`, where an authorizer that ignores `is_exact` would mistake a name for a prefix.
     pub(crate) higher_level_grants: &'a [Grant],
-    /// The session of the command, if it has one.
+    /// The session in which the command was sent, if any. A session's ID is the log index at which it was opened.
     pub session: Option<LogIndex>,
     /// The version of the state machine that applies the command or answers the query.
     pub version: u16,
@@ -33,9 +35,16 @@ impl<'a> Permissions<'a> {
     /// Creates permissions with no session and version 1, for example to test an authorizer.
     #[must_use]
     pub fn new(caller: &'a Principal, grants: &'a [Grant]) -> Permissions<'a> {
-        let base_level_count = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
-        let (grants, higher_level_grants) = grants.split_at(base_level_count);
-        Permissions { caller, grants, higher_level_grants, session: None, version: 1 }
+        // The policy sorts the grants of a client by the feature level that they need.
+        let prefix_grant_count = grants.iter().take_while(|grant| grant.level() == ACCESS_CONTROL).count();
+        let (prefix_grants, higher_level_grants) = grants.split_at(prefix_grant_count);
+        Permissions {
+            caller,
+            grants: prefix_grants,
+            higher_level_grants,
+            session: None,
+            version: FIRST_VERSION,
+        }
     }
 
     /// Iterates over the prefixes to which the client has at least this access.
@@ -52,6 +61,7 @@ impl<'a> Permissions<'a> {
             .map(|grant| grant.prefix.as_str())
     }
 
+    /// Iterates over all grants that allow `access` to some resources of the kind `resource`.
     pub(crate) fn matching_grants(
         &self,
         access: Access,
@@ -75,41 +85,59 @@ impl<'a> Permissions<'a> {
         if self.names(access, resource).any(|granted_name| granted_name.as_bytes() == name.as_ref()) {
             return Ok(());
         }
+        // No exact grant matches, so a grant for a prefix has to.
         self.require(access, resource, name)
     }
 
-    /// Checks that the client has this access to a name, and to all names that begin with it.
+    /// Checks that the client has this access to all names that begin with `prefix`.
     ///
     /// An exact grant does not suffice. Use [`require_name`](Self::require_name) for a request about one name.
     ///
     /// # Errors
     ///
     /// Returns a [`Denial`] that names the missing permission.
-    pub fn require(&self, access: Access, resource: Resource, name: impl AsRef<[u8]>) -> Result<(), Denial> {
-        let name = name.as_ref();
-        if self.prefixes(access, resource).any(|prefix| name.starts_with(prefix.as_bytes())) {
+    pub fn require(
+        &self,
+        access: Access,
+        resource: Resource,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<(), Denial> {
+        let prefix = prefix.as_ref();
+        if self.prefixes(access, resource).any(|granted_prefix| prefix.starts_with(granted_prefix.as_bytes()))
+        {
             return Ok(());
         }
-        // The denial names the topic, because producing is write access to it.
-        let resource = if resource == Resource::Produce { Resource::Topic } else { resource };
-        Err(self.missing_permission(access, format_args!("{resource} {}", quoted(name))))
+        // The denial says "topic", because producing is write access to a topic.
+        let reported_resource = if resource == Resource::Produce { Resource::Topic } else { resource };
+        Err(self.missing_permission(access, format_args!("{reported_resource} {}", quoted(prefix))))
     }
 
-    /// Returns the denial for a missing permission.
+    /// Returns the denial that says that the client lacks `access` to `target`, such as `key "a"` or `all groups`.
     pub(crate) fn missing_permission(&self, access: Access, target: impl fmt::Display) -> Denial {
         Denial::new(format!(
             "{} may not {access} {target}; `access show` lists its grants, and an operator adds one with `access grant`",
             self.caller
         ))
     }
+
+    /// Denies a request, because the state machine has no authorizer for it.
+    pub(crate) fn deny_without_authorizer(&self) -> Result<(), Denial> {
+        Err(Denial::new(format!(
+            "{} is restricted, and the state machine has no authorizer for this request; add one, or lift the \
+             restriction",
+            self.caller
+        )))
+    }
 }
 
-/// Quotes the beginning of a name, with control characters escaped.
+/// Quotes a name, with control characters escaped. It is truncated to [`QUOTED_BYTES_MAX`].
 pub(crate) fn quoted(name: &[u8]) -> String {
+    let truncated_name = &name[..name.len().min(QUOTED_BYTES_MAX)];
     let ellipsis = if name.len() > QUOTED_BYTES_MAX { "…" } else { "" };
-    format!("{:?}{ellipsis}", String::from_utf8_lossy(&name[..name.len().min(QUOTED_BYTES_MAX)]))
+    format!("{:?}{ellipsis}", String::from_utf8_lossy(truncated_name))
 }
 
+/// Checks an encoded command or query against the permissions of its sender.
 type CheckFn = dyn Fn(&Permissions<'_>, &[u8]) -> Result<(), Denial> + Send + Sync;
 
 /// Decides which commands and queries of a state machine a restricted client may send.
@@ -169,17 +197,6 @@ impl Default for Authorizer {
             |permissions, _| permissions.deny_without_authorizer(),
             |permissions, _| permissions.deny_without_authorizer(),
         )
-    }
-}
-
-impl Permissions<'_> {
-    /// Returns the denial with which a state machine without an authorizer answers every request.
-    pub(crate) fn deny_without_authorizer(&self) -> Result<(), Denial> {
-        Err(Denial::new(format!(
-            "{} is restricted, and the state machine has no authorizer for this request; add one, or lift the \
-             restriction",
-            self.caller
-        )))
     }
 }
 

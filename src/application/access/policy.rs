@@ -20,10 +20,8 @@ const GRANTS_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 128;
 /// Maximum number of revocations.
 const REVOCATIONS_MAX: usize = 16_384;
-/// The side of an edit that adds nothing, or removes nothing.
-const NO_GRANTS: &[Grant] = &[];
 
-/// Something that has lost its access to the cluster.
+/// A name or a certificate that has lost its access to the cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[non_exhaustive]
 pub enum Revocation {
@@ -45,7 +43,7 @@ impl fmt::Display for Revocation {
 /// The restrictions and revocations of a cluster. [`Client::policy`](crate::Client::policy) returns them.
 ///
 /// A client without grants of its own inherits those of the principal `client`, which stands for certificates without a
-/// name. If that principal has no grants either, the client is unrestricted. Clones share their memory.
+/// name. If that principal has no grants either, the client is unrestricted. Cloning is cheap.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Policy {
     clients: SharedMap<Principal, Arc<ClientGrants>>,
@@ -59,13 +57,13 @@ struct ClientGrants {
     is_unrestricted: bool,
 }
 
-/// A change of the policy, for [`Request::change_policy`](crate::node::Request::change_policy). Applying it twice has the effect of applying it once.
+/// An idempotent change of the policy, for [`Request::change_policy`](crate::node::Request::change_policy).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Change {
     /// Replaces the grants of a client.
     Restrict(Principal, Vec<Grant>),
-    /// Removes all grants of a client.
+    /// Removes the grants that a client has of its own. It then inherits those of `client`, or is unrestricted.
     Unrestrict(Principal),
     /// Adds a revocation.
     Revoke(Revocation),
@@ -80,11 +78,12 @@ pub enum Change {
 impl Change {
     /// Returns the feature level that this change needs.
     pub(crate) fn level(&self) -> u16 {
-        let highest_level =
-            |grants: &[Grant], minimum| grants.iter().map(Grant::level).fold(minimum, u16::max);
         match self {
-            Change::Restrict(_, grants) => highest_level(grants, ACCESS_CONTROL),
-            Change::Grant(_, grants) | Change::Withdraw(_, grants) => highest_level(grants, ACCESS_CHANGES),
+            Change::Restrict(_, grants) => grants.iter().map(Grant::level).max().unwrap_or(ACCESS_CONTROL),
+            // These variants need `ACCESS_CHANGES` themselves, even if their grants need less.
+            Change::Grant(_, grants) | Change::Withdraw(_, grants) => {
+                grants.iter().map(Grant::level).fold(ACCESS_CHANGES, u16::max)
+            }
             Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => ACCESS_CONTROL,
         }
     }
@@ -93,7 +92,7 @@ impl Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let comma_separated =
-            |grants: &[Grant]| Vec::from_iter(grants.iter().map(ToString::to_string)).join(", ");
+            |grants: &[Grant]| grants.iter().map(Grant::to_string).collect::<Vec<_>>().join(", ");
         match self {
             Change::Restrict(client, grants) => {
                 write!(f, "restrict {client} to [{}]", comma_separated(grants))
@@ -113,7 +112,7 @@ impl fmt::Display for Change {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum PolicyError {
-    /// The cluster is below feature level [`ACCESS_CONTROL`].
+    /// The cluster is below feature level [`ACCESS_CONTROL`]. [`LevelTooLow`](Self::LevelTooLow) is for higher levels.
     #[error("access control needs feature level 5: upgrade all nodes, and run `node features --raise`")]
     FeatureLevel,
     /// The revocation would apply to the operator that has requested it, who may be the last one.
@@ -122,7 +121,7 @@ pub enum PolicyError {
          with `access issue`, and revoke with that one"
     )]
     OwnAccess,
-    /// The name is that of a member, or a running member uses the certificate.
+    /// The name to revoke is that of a member, or a running member uses the certificate to revoke.
     #[error(
         "node {0} is a member: `member remove {0}` ends its access; to revoke only its certificate, renew that first"
     )]
@@ -139,7 +138,7 @@ pub enum PolicyError {
          revoked clients, or reinstate certificates that have expired"
     )]
     Full,
-    /// The request needs this feature level, which is above [`ACCESS_CONTROL`].
+    /// The cluster is below this feature level, which the request needs. It is above [`ACCESS_CONTROL`].
     #[error("this needs feature level {0}: upgrade all nodes, and run `node features --raise`")]
     LevelTooLow(u16),
     /// The client has full access, so there are no grants to change.
@@ -174,7 +173,7 @@ impl Policy {
             return None;
         }
         let client_grants = self.own_or_inherited_grants(caller)?;
-        (!client_grants.is_unrestricted).then_some(&client_grants.grants[..])
+        if client_grants.is_unrestricted { None } else { Some(&client_grants.grants) }
     }
 
     fn own_or_inherited_grants(&self, client: &Principal) -> Option<&Arc<ClientGrants>> {
@@ -182,15 +181,21 @@ impl Policy {
         self.clients.get(client).or_else(|| self.clients.get(&unnamed_client))
     }
 
-    /// Returns the grants that a client has or inherits, with some removed and others added. `None` if it has none to edit.
-    fn edited_grants(&self, client: &Principal, added: &[Grant], removed: &[Grant]) -> Option<Vec<Grant>> {
+    /// Returns the grants that a client has or inherits, plus `added`. `None` if it neither has nor inherits any.
+    fn grants_with(&self, client: &Principal, added: &[Grant]) -> Option<Vec<Grant>> {
         let mut grants = self.own_or_inherited_grants(client)?.grants.clone();
-        grants.retain(|grant| !removed.contains(grant));
         for grant in added {
             if !grants.contains(grant) {
                 grants.push(grant.clone());
             }
         }
+        Some(grants)
+    }
+
+    /// Returns the grants that a client has or inherits, minus `removed`. `None` if it neither has nor inherits any.
+    fn grants_without(&self, client: &Principal, removed: &[Grant]) -> Option<Vec<Grant>> {
+        let mut grants = self.own_or_inherited_grants(client)?.grants.clone();
+        grants.retain(|grant| !removed.contains(grant));
         Some(grants)
     }
 
@@ -206,8 +211,9 @@ impl Policy {
         self.check_certificate(sender, should_check_name)
     }
 
-    /// Checks that the certificate of a sender is not revoked, and optionally its name.
+    /// Like [`check_revocations`](Self::check_revocations), but ignores a revoked name unless `should_check_name`.
     pub(crate) fn check_certificate(&self, sender: &Sender, should_check_name: bool) -> Result<(), Denial> {
+        // An operator with neither a name nor a certificate is the node's own process.
         let local_process = Sender::from(Caller::Operator);
         if self.revoked.is_empty() || *sender == local_process {
             return Ok(());
@@ -227,7 +233,7 @@ impl Policy {
         Err(Denial::revoked(revocation, advice))
     }
 
-    /// Checks that an operator may make a change. The operator keeps its own access, so one always remains.
+    /// Checks that `operator` may make a change, and that the policy stays within its limits.
     pub(crate) fn check(
         &self,
         operator: &Sender,
@@ -235,43 +241,51 @@ impl Policy {
         is_member: impl Fn(NodeId) -> bool,
     ) -> Result<(), PolicyError> {
         match change {
-            Change::Restrict(client, _)
-            | Change::Unrestrict(client)
-            | Change::Grant(client, _)
-            | Change::Withdraw(client, _)
-                if client.role() != Caller::Client =>
-            {
-                Err(PolicyError::NotAClient)
+            Change::Restrict(client, grants) => {
+                require_client(client)?;
+                self.check_limits(client, grants)
             }
-            Change::Restrict(client, grants) => self.check_limits(client, grants),
-            Change::Grant(client, grants) | Change::Withdraw(client, grants) => {
-                self.check_limits(client, grants)?;
-                let added = if matches!(change, Change::Grant(..)) { &grants[..] } else { NO_GRANTS };
-                // Removing grants cannot exceed a limit, so the check leaves them in.
-                let resulting_grants =
-                    self.edited_grants(client, added, NO_GRANTS).ok_or(PolicyError::Unrestricted)?;
+            Change::Unrestrict(client) => require_client(client),
+            Change::Grant(client, added) => {
+                require_client(client)?;
+                self.check_limits(client, added)?;
+                let resulting_grants = self.grants_with(client, added).ok_or(PolicyError::Unrestricted)?;
                 self.check_limits(client, &resulting_grants)
             }
-            Change::Revoke(revocation)
-                if possible_revocations(operator).any(|own_revocation| own_revocation == *revocation) =>
-            {
-                Err(PolicyError::OwnAccess)
+            Change::Withdraw(client, removed) => {
+                require_client(client)?;
+                self.check_limits(client, removed)?;
+                let current = self.own_or_inherited_grants(client).ok_or(PolicyError::Unrestricted)?;
+                self.check_limits(client, &current.grants)
             }
-            Change::Revoke(Revocation::Name(name))
-                if let Caller::Node(node) = name.role()
-                    && is_member(node) =>
-            {
-                Err(PolicyError::Member(node))
-            }
-            Change::Revoke(revocation)
-                if self.revoked.len() >= REVOCATIONS_MAX && self.revoked.get(revocation).is_none() =>
-            {
-                Err(PolicyError::Full)
-            }
-            Change::Unrestrict(_) | Change::Revoke(_) | Change::Reinstate(_) => Ok(()),
+            Change::Revoke(revocation) => self.check_new_revocation(operator, revocation, is_member),
+            Change::Reinstate(_) => Ok(()),
         }
     }
 
+    fn check_new_revocation(
+        &self,
+        operator: &Sender,
+        revocation: &Revocation,
+        is_member: impl Fn(NodeId) -> bool,
+    ) -> Result<(), PolicyError> {
+        // An operator cannot revoke itself, so at least one operator always keeps its access.
+        if possible_revocations(operator).any(|own_revocation| own_revocation == *revocation) {
+            return Err(PolicyError::OwnAccess);
+        }
+        if let Revocation::Name(principal) = revocation
+            && let Caller::Node(node) = principal.role()
+            && is_member(node)
+        {
+            return Err(PolicyError::Member(node));
+        }
+        if self.revoked.len() >= REVOCATIONS_MAX && self.revoked.get(revocation).is_none() {
+            return Err(PolicyError::Full);
+        }
+        Ok(())
+    }
+
+    /// Checks that `grants` are within the limits for one client, and that the policy has room for `client`.
     fn check_limits(&self, client: &Principal, grants: &[Grant]) -> Result<(), PolicyError> {
         if grants.len() > GRANTS_MAX || grants.iter().any(|grant| grant.prefix.len() > PREFIX_BYTES_MAX) {
             return Err(PolicyError::TooLarge);
@@ -285,17 +299,25 @@ impl Policy {
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::Restrict(client, grants) => self.set_grants(client, grants.clone()),
-            Change::Grant(client, grants) => self.edit_grants(client, grants, NO_GRANTS),
-            Change::Withdraw(client, grants) => self.edit_grants(client, NO_GRANTS, grants),
-            Change::Unrestrict(client) => _ = self.clients.remove(client),
-            Change::Revoke(revocation) => _ = self.revoked.insert(*revocation, ()),
-            Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
-        }
-    }
-
-    fn edit_grants(&mut self, client: &Principal, added: &[Grant], removed: &[Grant]) {
-        if let Some(grants) = self.edited_grants(client, added, removed) {
-            self.set_grants(client, grants);
+            Change::Grant(client, added) => {
+                if let Some(grants) = self.grants_with(client, added) {
+                    self.set_grants(client, grants);
+                }
+            }
+            Change::Withdraw(client, removed) => {
+                if let Some(grants) = self.grants_without(client, removed) {
+                    self.set_grants(client, grants);
+                }
+            }
+            Change::Unrestrict(client) => {
+                self.clients.remove(client);
+            }
+            Change::Revoke(revocation) => {
+                self.revoked.insert(*revocation, ());
+            }
+            Change::Reinstate(revocation) => {
+                self.revoked.remove(revocation);
+            }
         }
     }
 
@@ -306,12 +328,15 @@ impl Policy {
         self.clients.insert(*client, Arc::new(ClientGrants { grants, is_unrestricted }));
     }
 
-    /// Removes the grants that need at least this feature level, and returns the changes that add them.
+    /// Removes the grants that need at least this feature level, and returns the changes that add them back.
+    ///
+    /// Releases that predate the level can decode the remaining policy.
     pub(crate) fn split_off(&mut self, level: u16) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (client, grants) in self.clone().clients() {
-            let (lower_level_grants, higher_level_grants) =
-                grants.split_at(grants.partition_point(|grant| grant.level() < level));
+        let original = self.clone();
+        for (client, grants) in original.clients() {
+            let lower_level_count = grants.partition_point(|grant| grant.level() < level);
+            let (lower_level_grants, higher_level_grants) = grants.split_at(lower_level_count);
             if !higher_level_grants.is_empty() {
                 self.set_grants(client, lower_level_grants.to_vec());
                 changes.push(Change::Grant(*client, higher_level_grants.to_vec()));
@@ -337,7 +362,13 @@ impl Policy {
     }
 }
 
-/// Returns the revocations that would apply to a sender. That of its name comes first.
+fn require_client(principal: &Principal) -> Result<(), PolicyError> {
+    if principal.role() == Caller::Client { Ok(()) } else { Err(PolicyError::NotAClient) }
+}
+
+/// Returns the revocations that would apply to a sender: first that of its name, then that of its certificate.
 fn possible_revocations(sender: &Sender) -> impl Iterator<Item = Revocation> {
-    [Revocation::Name(sender.principal)].into_iter().chain(sender.certificate.map(Revocation::Certificate))
+    let by_name = Revocation::Name(sender.principal);
+    let by_certificate = sender.certificate.map(Revocation::Certificate);
+    core::iter::once(by_name).chain(by_certificate)
 }

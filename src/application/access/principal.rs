@@ -10,6 +10,10 @@ use crate::base::id::NodeId;
 
 /// Maximum length of a name in bytes, which is that of a DNS label.
 const NAME_BYTES_MAX: usize = 63;
+/// Length of a [`CertificateId`] in bytes.
+const CERTIFICATE_ID_BYTES: usize = 16;
+/// Length of a [`CertificateId`] in hexadecimal digits.
+const CERTIFICATE_ID_DIGITS: usize = 2 * CERTIFICATE_ID_BYTES;
 
 /// The role of the authenticated caller of a request.
 ///
@@ -24,7 +28,9 @@ pub enum Caller {
     Operator,
 }
 
-/// The name by which the cluster knows a caller: the DNS name in its certificate, without the cluster.
+/// The identity of a caller: its role and an optional name.
+///
+/// Its text is the DNS name in the caller's certificate, without the part that names the cluster.
 ///
 /// | Text | Caller |
 /// |---|---|
@@ -46,7 +52,9 @@ pub struct Principal {
     name: Name,
 }
 
-/// A name, padded with zeros. It is stored inline, so that the contexts of a state machine stay `Copy`.
+/// The name of a client or an operator, such as `shop`. It is empty for a node, and for a certificate without a name.
+///
+/// It is stored inline and padded with zeros, so that [`Context`](crate::state_machine::Context) can be `Copy`.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct Name {
     bytes: [u8; NAME_BYTES_MAX],
@@ -56,26 +64,27 @@ struct Name {
 impl Name {
     const EMPTY: Name = Name { bytes: [0; NAME_BYTES_MAX], length: 0 };
 
-    /// Accepts a DNS label in lower case, or no bytes.
+    /// Returns `None` unless `label` is a DNS label in lower case, or empty.
     fn new(label: &[u8]) -> Option<Name> {
         let is_allowed = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'-';
-        let is_label = label.iter().all(is_allowed) && !label.starts_with(b"-") && !label.ends_with(b"-");
-        if !is_label {
+        let has_outer_hyphen = label.starts_with(b"-") || label.ends_with(b"-");
+        if label.len() > NAME_BYTES_MAX || has_outer_hyphen || !label.iter().all(is_allowed) {
             return None;
         }
-        let mut name = Name { length: u8::try_from(label.len()).ok()?, ..Name::EMPTY };
-        name.bytes.get_mut(..label.len())?.copy_from_slice(label);
-        Some(name)
+        let mut bytes = [0; NAME_BYTES_MAX];
+        bytes[..label.len()].copy_from_slice(label);
+        let length = u8::try_from(label.len()).expect("the length is checked above");
+        Some(Name { bytes, length })
     }
 
-    fn as_bytes(&self) -> &[u8] {
-        &self.bytes[..usize::from(self.length)]
+    fn as_str(&self) -> &str {
+        str::from_utf8(&self.bytes[..usize::from(self.length)]).expect("a name is ASCII")
     }
 }
 
 impl Serialize for Name {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(str::from_utf8(self.as_bytes()).unwrap_or_default())
+        serializer.serialize_str(self.as_str())
     }
 }
 
@@ -107,11 +116,32 @@ impl Principal {
     /// Returns the name without the role, or `None` for a node or a certificate without a name.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        str::from_utf8(self.name.as_bytes()).ok().filter(|name| !name.is_empty())
+        if self.is_named() { Some(self.name.as_str()) } else { None }
     }
 
     pub(crate) fn is_named(&self) -> bool {
         self.name.length > 0
+    }
+
+    /// Parses `NAME.client`, `NAME.operator`, `client`, `operator` or `node-ID`.
+    fn parse(text: &str) -> Option<Principal> {
+        let (name, role_text) = match text.split_once('.') {
+            // A dot must follow a name.
+            Some(("", _)) => return None,
+            Some((label, role_text)) => (Name::new(label.as_bytes())?, role_text),
+            None => (Name::EMPTY, text),
+        };
+        let role = match role_text {
+            "client" => Caller::Client,
+            "operator" => Caller::Operator,
+            // Only a node is left, and a node has no name.
+            _ if name != Name::EMPTY => return None,
+            _ => {
+                let node_id: u64 = role_text.strip_prefix("node-")?.parse().ok()?;
+                Caller::Node(NodeId::new(node_id)?)
+            }
+        };
+        Some(Principal { role, name })
     }
 }
 
@@ -125,12 +155,13 @@ impl From<Caller> for Principal {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let dot = if self.is_named() { "." } else { "" };
-        let name = self.name().unwrap_or_default();
-        f.pad(&match self.role {
+        let name = self.name.as_str();
+        let text = match self.role {
             Caller::Node(node) => format!("node-{node}"),
             Caller::Client => format!("{name}{dot}client"),
             Caller::Operator => format!("{name}{dot}operator"),
-        })
+        };
+        f.pad(&text)
     }
 }
 
@@ -144,24 +175,7 @@ impl FromStr for Principal {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Principal, ParseError> {
-        let parse = || {
-            let (name, role) = match text.split_once('.') {
-                Some(("", _)) => return None,
-                Some((name, role)) => (Name::new(name.as_bytes())?, role),
-                None => (Name::EMPTY, text),
-            };
-            let role = match role {
-                "client" => Caller::Client,
-                "operator" => Caller::Operator,
-                node if name == Name::EMPTY => {
-                    let node_id: u64 = node.strip_prefix("node-")?.parse().ok()?;
-                    Caller::Node(NodeId::new(node_id)?)
-                }
-                _ => return None,
-            };
-            Some(Principal { role, name })
-        };
-        parse().ok_or(ParseError::Principal)
+        Principal::parse(text).ok_or(ParseError::Principal)
     }
 }
 
@@ -193,8 +207,8 @@ impl FromStr for CertificateId {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<CertificateId, ParseError> {
-        let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_id {
+        // `from_str_radix` alone would accept fewer digits and a sign.
+        if text.len() != CERTIFICATE_ID_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(ParseError::CertificateId);
         }
         u128::from_str_radix(text, 16).map(CertificateId).map_err(|_| ParseError::CertificateId)
@@ -215,11 +229,11 @@ impl<'de> Deserialize<'de> for CertificateId {
         if deserializer.is_human_readable() {
             return String::deserialize(deserializer)?.parse().map_err(D::Error::custom);
         }
-        <[u8; 16]>::deserialize(deserializer).map(CertificateId::from)
+        <[u8; CERTIFICATE_ID_BYTES]>::deserialize(deserializer).map(CertificateId::from)
     }
 }
 
-/// The reason why a text is not a name, a certificate ID or a resource.
+/// The reason why a text is not a principal, a certificate ID or a kind of resource.
 ///
 /// It does not repeat the text, which may be a secret that was pasted in the wrong place.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -239,11 +253,11 @@ pub enum ParseError {
     Resource,
 }
 
-/// The authenticated sender of a request: its name, and the certificate that proves it.
+/// The authenticated sender of a request: its principal, and the certificate that proves it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Sender {
-    /// The name.
+    /// The role and the name.
     pub principal: Principal,
     /// The certificate, or `None` if the transport uses none.
     pub certificate: Option<CertificateId>,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::codec;
 
-/// Encoding of [`Answer::Stored`]. It is the answer to almost every command, so it is not allocated each time.
+/// Encoding of [`Answer::Stored`], which is just its variant index. A constant saves an allocation for most commands.
 const STORED_ENCODING: &[u8] = &[0];
 
 /// Variant index of [`Answer::Value`] in the encoding of an [`Answer`].
@@ -37,7 +37,7 @@ pub enum Command {
     },
 }
 
-/// A [`Command`] that borrows its bytes from the log entry.
+/// A [`Command`] that borrows its bytes from the log entry. Both must have the same variants and fields, in one order.
 #[derive(Deserialize)]
 pub(super) enum BorrowedCommand<'a> {
     Put {
@@ -95,7 +95,8 @@ impl Answer {
     }
 }
 
-/// Encodes an [`Answer::Value`] without copying the value first.
+/// Encodes an [`Answer::Value`] from a borrowed value.
 pub(super) fn encode_value_answer(value: Option<&Bytes>) -> Bytes {
+    // An enum is encoded like a tuple of its variant index and its fields.
     codec::encode_exactly(&(VALUE_VARIANT_INDEX, value))
 }

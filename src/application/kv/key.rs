@@ -10,8 +10,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::base::shared_map::SharedMap;
 
-/// Maximum length of a short key. With it, a [`Key`] is as large as a [`Bytes`].
-const SHORT_BYTES_MAX: usize = 23;
+/// Size of the array of a [`Key::Short`]. With this size, a [`Key`] is no larger than a [`Bytes`].
+const ARRAY_BYTES: usize = 24;
+/// Position in that array of the byte that holds the length of the key.
+const LENGTH_OFFSET: usize = ARRAY_BYTES - 1;
+/// Maximum length of a short key: all of the array except the length byte.
+const SHORT_BYTES_MAX: usize = ARRAY_BYTES - 1;
+/// Size of the integers as which short keys are compared.
+const WORD_BYTES: usize = size_of::<u64>();
 
 /// A key in the store.
 ///
@@ -19,23 +25,27 @@ const SHORT_BYTES_MAX: usize = 23;
 /// longer than the comparison.
 #[derive(Clone)]
 pub(super) enum Key {
-    /// The bytes, padded with zeros, with the length in the last byte. These arrays sort in the same order as the keys.
-    Short([u8; SHORT_BYTES_MAX + 1]),
+    /// The key, then zeros as padding, then its length in the last byte.
+    ///
+    /// These arrays sort like the keys. If two keys differ only in trailing zeros, the length puts the shorter first.
+    Short([u8; ARRAY_BYTES]),
+    /// A key of more than [`SHORT_BYTES_MAX`] bytes.
     Long(Bytes),
 }
 
 impl Key {
-    /// Returns the inline form of a key, or `None` if it is too long.
+    /// Returns a [`Key::Short`], or `None` if the key is too long for it.
     pub(super) fn try_short(bytes: &[u8]) -> Option<Key> {
-        let length = u8::try_from(bytes.len()).ok()?;
-        let mut short = [0; SHORT_BYTES_MAX + 1];
-        let (length_byte, key_bytes) = short.split_last_mut()?;
-        key_bytes.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        *length_byte = length;
-        Some(Key::Short(short))
+        if bytes.len() > SHORT_BYTES_MAX {
+            return None;
+        }
+        let mut array = [0; ARRAY_BYTES];
+        array[..bytes.len()].copy_from_slice(bytes);
+        array[LENGTH_OFFSET] = u8::try_from(bytes.len()).expect("the length is checked above");
+        Some(Key::Short(array))
     }
 
-    /// Looks up a key. Short keys are compared faster with each other than with a slice.
+    /// Like `map.get(key)`, but converts a short key first, because two short keys compare faster than two slices.
     pub(super) fn lookup<'a, V: Clone>(map: &'a SharedMap<Key, V>, key: &[u8]) -> Option<&'a V> {
         match Key::try_short(key) {
             Some(short_key) => map.get(&short_key),
@@ -45,16 +55,16 @@ impl Key {
 
     pub(super) fn to_bytes(&self) -> Bytes {
         match self {
-            Key::Short(_) => Bytes::copy_from_slice(self),
+            Key::Short(_) => Bytes::copy_from_slice(&self[..]),
             Key::Long(bytes) => bytes.clone(),
         }
     }
 }
 
-/// Converts a short key to integers that sort in the same order and compare faster than bytes.
-fn to_words(short: &[u8; SHORT_BYTES_MAX + 1]) -> [u64; 3] {
-    let (words, _) = short.as_chunks();
-    core::array::from_fn(|index| words.get(index).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
+/// Converts the array of a short key to big-endian integers, which sort in the same order and compare faster.
+fn to_words(array: &[u8; ARRAY_BYTES]) -> [u64; ARRAY_BYTES / WORD_BYTES] {
+    let (chunks, _) = array.as_chunks::<WORD_BYTES>();
+    core::array::from_fn(|index| u64::from_be_bytes(chunks[index]))
 }
 
 impl From<Bytes> for Key {
@@ -74,13 +84,16 @@ impl Deref for Key {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Key::Short(bytes) => &bytes[..usize::from(bytes[SHORT_BYTES_MAX])],
+            Key::Short(array) => {
+                let length = usize::from(array[LENGTH_OFFSET]);
+                &array[..length]
+            }
             Key::Long(bytes) => bytes,
         }
     }
 }
 
-/// Keys sort in the same order as their bytes.
+/// Lets a map be searched with a slice. As `Borrow` requires, keys sort in the same order as their bytes.
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
         self
@@ -91,7 +104,7 @@ impl Ord for Key {
     #[inline(always)]
     fn cmp(&self, other: &Key) -> Ordering {
         match (self, other) {
-            (Key::Short(bytes), Key::Short(other_bytes)) => to_words(bytes).cmp(&to_words(other_bytes)),
+            (Key::Short(array), Key::Short(other_array)) => to_words(array).cmp(&to_words(other_array)),
             _ => self[..].cmp(&other[..]),
         }
     }
@@ -117,7 +130,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Has the format of [`Bytes`].
+/// A key is encoded like [`Bytes`].
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self)

@@ -23,21 +23,21 @@ use crate::base::shared_map::SharedMap;
 
 /// Maximum number of groups.
 const GROUPS_MAX: usize = 4096;
-/// Maximum number of bytes that the keys of a group have in common.
+/// Maximum length of the prefix that identifies a group.
 const PREFIX_BYTES_MAX: usize = 16;
-/// Number of log entries for which groups are kept. No client that is connected falls so far behind.
+/// Age in log entries after which a group expires, and may be dropped. No connected client falls so far behind.
 const RETAINED_ENTRIES: u64 = 1 << 20;
 
-/// Last change of each group of keys, without those in the history.
+/// The index of the last change to each group of keys. It covers only the changes that the history has dropped.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct LastChanges {
     /// Index of the last change of each group, by the prefix of its keys.
     groups: SharedMap<Bytes, LogIndex>,
-    /// Number of bytes that the keys of a new group have in common.
+    /// Length of the prefix by which new changes are grouped.
     prefix_bytes: usize,
-    /// Index at which `prefix_bytes` last changed.
+    /// Log index at which `prefix_bytes` was last adjusted.
     prefix_change_index: LogIndex,
-    /// Index up to which the changes of all keys are unknown.
+    /// Any key may have changed up to and including this index, even if no group says so.
     unknown_until: LogIndex,
 }
 
@@ -54,59 +54,79 @@ impl LastChanges {
 
     /// Records a change. Indexes must not decrease.
     pub(super) fn record(&mut self, key: &Bytes, change_index: LogIndex) {
-        // Groups that were merged long ago are about to be dropped, so new groups can be precise again.
+        // The last merge is so long ago that the groups of that time have expired, so return to long prefixes.
         if self.prefix_bytes < PREFIX_BYTES_MAX && is_expired(self.prefix_change_index, change_index) {
             self.prefix_bytes = PREFIX_BYTES_MAX;
             self.prefix_change_index = change_index;
         }
         let prefix = &key[..key.len().min(self.prefix_bytes)];
         self.groups.insert(Bytes::copy_from_slice(prefix), change_index);
-        if self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) {
+        if self.groups.len() > groups_max() {
             self.shrink(change_index);
         }
     }
 
-    /// Drops old groups, and merges the others until half of the capacity is free.
+    /// Drops expired groups, and merges the others until half of the capacity is free.
     fn shrink(&mut self, current_index: LogIndex) {
-        let groups = core::mem::take(&mut self.groups);
-        for (prefix, change_index) in groups.iter() {
-            if is_expired(*change_index, current_index) {
-                self.unknown_until = self.unknown_until.max(*change_index);
-            } else {
-                self.groups.insert(prefix.clone(), *change_index);
-            }
-        }
-        while self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) / 2 {
+        self.drop_expired_groups(current_index);
+        while self.groups.len() > groups_max() / 2 {
+            // Shorten the prefixes by a quarter at a time, so that no more precision is lost than necessary.
             self.prefix_bytes = self.prefix_bytes * 3 / 4;
             self.prefix_change_index = current_index;
-            let groups = core::mem::take(&mut self.groups);
-            for (prefix, change_index) in groups.iter() {
-                let merged_prefix = prefix.slice(..prefix.len().min(self.prefix_bytes));
-                let merged_index = self.groups.get(&merged_prefix).copied().unwrap_or_default();
-                self.groups.insert(merged_prefix, merged_index.max(*change_index));
+            self.merge_groups();
+        }
+    }
+
+    fn drop_expired_groups(&mut self, current_index: LogIndex) {
+        let old_groups = core::mem::take(&mut self.groups);
+        for (prefix, &change_index) in old_groups.iter() {
+            if is_expired(change_index, current_index) {
+                self.unknown_until = self.unknown_until.max(change_index);
+            } else {
+                self.groups.insert(prefix.clone(), change_index);
             }
         }
     }
 
-    /// Checks that no key of a range has changed after an index, apart from the changes in the history.
+    /// Truncates all prefixes to `prefix_bytes`. Groups that then have the same prefix keep the latest of their indexes.
+    fn merge_groups(&mut self) {
+        let old_groups = core::mem::take(&mut self.groups);
+        for (prefix, &change_index) in old_groups.iter() {
+            let merged_prefix = prefix.slice(..prefix.len().min(self.prefix_bytes));
+            let latest_index = match self.groups.get(&merged_prefix) {
+                Some(&merged_index) => merged_index.max(change_index),
+                None => change_index,
+            };
+            self.groups.insert(merged_prefix, latest_index);
+        }
+    }
+
+    /// Returns whether it is certain that the history has dropped no change to `range` that is later than `index`.
     pub(super) fn is_unchanged_after(&self, range: &Range, index: LogIndex) -> bool {
+        if index < self.unknown_until {
+            return false;
+        }
+        // A group overlaps the range if its prefix is a prefix of the range's start, or is itself in the range.
         let start = range.start();
-        let is_at_or_before_index = |change_index: &LogIndex| *change_index <= index;
-        // A group with a short prefix contains the start of the range, but sorts before it.
-        let shorter_prefixes =
-            (0..start.len().min(PREFIX_BYTES_MAX)).filter_map(|length| self.groups.get(&start[..length]));
-        let groups_in_range =
-            self.groups.iter_from(start.clone()).take_while(|(prefix, _)| range.contains(prefix));
-        // A group of long keys can begin before the first key of the range.
-        let group_of_start = self.groups.get(&start[..start.len().min(PREFIX_BYTES_MAX)]);
-        self.unknown_until <= index
-            && shorter_prefixes.chain(group_of_start).all(is_at_or_before_index)
-            && groups_in_range.map(|(_, change_index)| change_index).all(is_at_or_before_index)
+        let prefix_lengths = 0..=start.len().min(PREFIX_BYTES_MAX);
+        let indexes_at_start = prefix_lengths.filter_map(|length| self.groups.get(&start[..length]));
+        let indexes_in_range = self
+            .groups
+            .iter_from(start.clone())
+            .take_while(|(prefix, _)| range.contains(prefix))
+            .map(|(_, change_index)| change_index);
+        indexes_at_start.chain(indexes_in_range).all(|change_index| *change_index <= index)
     }
 }
 
-fn is_expired(change_index: LogIndex, current_index: LogIndex) -> bool {
-    current_index.value().saturating_sub(change_index.value()) > RETAINED_ENTRIES
+/// Returns [`GROUPS_MAX`], unless the simulator has lowered the limit.
+fn groups_max() -> usize {
+    Knob::ChangeGroups.or(GROUPS_MAX)
+}
+
+fn is_expired(index: LogIndex, current_index: LogIndex) -> bool {
+    let age_in_entries = current_index.value().saturating_sub(index.value());
+    age_in_entries > RETAINED_ENTRIES
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! The built-in key-value store, with transactions, ranges and watches.
 //!
-//! [`KeyValue`] is the state machine, and [`WithMap`] runs it next to your own. Applications access it through a
-//! [`Client`](crate::Client), as `docs/develop/keys-and-watches.md` shows. This module defines the requests and their
-//! results:
+//! [`KeyValue`] is the state machine, and [`WithMap`] runs it next to your own state machine. Applications access it
+//! through a [`Client`](crate::Client), as `docs/develop/keys-and-watches.md` shows. This module defines the requests
+//! and their results:
 //!
-//! * A [`Command`] reads or writes one key through the log. A query that consists of a key reads it without a log
-//!   entry.
+//! * A [`Command`] reads or writes one key through the log. To read a key without a log entry, send the bare key as
+//!   a query.
 //! * A [`Transaction`] tests several keys and then applies several operations atomically.
 //! * A [`Query`] reads or counts a [`Range`] of keys, or waits for changes.
 //!
@@ -14,9 +14,10 @@
 //! # Revisions
 //!
 //! Log indexes play the role of etcd's revisions. Each [`Entry`] has the index of the command that created the key and
-//! of the command that last modified it. Indexes only increase, so they also serve as fencing tokens. Below feature
-//! level 5 ([`INDEXES`]), the store records them only from its first transaction on. At every level, the first
-//! transaction also starts the history of changes that [watches](Query::Watch) read.
+//! of the command that last modified it. Indexes only increase, so they also serve as fencing tokens.
+//!
+//! The store's first transaction starts the history of changes that [watches](Query::Watch) read. Below feature level 5
+//! ([`INDEXES`]), the indexes of an entry are also recorded only from that transaction on, and are 0 before.
 //!
 //! # Ephemeral keys
 //!
@@ -25,7 +26,8 @@
 //!
 //! # System keys
 //!
-//! Locks, elections and the other recipes store their keys under `rivven/` ([`SYSTEM_PREFIX`]).
+//! Locks, elections, semaphores, barriers, services and consumer groups store their keys under `rivven/`
+//! ([`SYSTEM_PREFIX`]).
 //!
 //! * From feature level 4 ([`SYSTEM_KEYS`]), a range includes system keys only if its start has that prefix. An
 //!   application that reads, watches or deletes all keys does not touch them.

@@ -1,21 +1,27 @@
 //! Lets watches see a command that is too large for the history.
 //!
-//! The history is part of the snapshot, so it drops such a command at once: otherwise deleting keys would not shrink the
-//! snapshot on a full disk. A node keeps the command in memory instead, until the history drops the next one.
+//! The history is part of the snapshot, so it drops the changes of such a command at once. Otherwise, deleting keys
+//! would not shrink the snapshot on a full disk. A node keeps a copy of those changes in memory instead, until the
+//! history next drops a change.
 
 use super::transaction::Entry;
 use crate::application::history::{Change, History};
 use crate::base::id::LogIndex;
 
-/// The history as it was before its last command made it drop everything. It is not part of the replicated state.
+/// The changes of the last command that was too large for the history. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OversizedCommand(Option<UntrimmedHistory>);
+pub(super) struct OversizedCommand {
+    /// `None` if there was no such command, or if the history has dropped more changes since.
+    saved: Option<UntrimmedHistory>,
+}
+
+/// A copy of the history from just before it was trimmed.
 
 #[derive(Clone, Debug)]
 struct UntrimmedHistory {
     history: History<Entry>,
-    /// Index of its last command, which is the oversized one.
-    last_index: LogIndex,
+    /// Index of the oversized command, which is the last one in `history`.
+    oversized_index: LogIndex,
 }
 
 /// Always equal, so that it does not affect the comparison of two stores.
@@ -28,35 +34,38 @@ impl PartialEq for OversizedCommand {
 impl Eq for OversizedCommand {}
 
 impl OversizedCommand {
-    /// Trims a history with `trim`, and keeps a copy if its last command has more than `bytes_max` bytes.
+    /// Calls `trim` on `history`. If its last command has more than `bytes_max` bytes, saves a copy of it first.
     pub(super) fn save_and_trim(
         &mut self,
         history: &mut History<Entry>,
         bytes_max: usize,
         trim: impl FnOnce(&mut History<Entry>),
     ) {
-        let untrimmed = history
+        let copy_if_oversized = history
             .last_index_if_oversized(bytes_max)
-            .map(|last_index| UntrimmedHistory { history: history.clone(), last_index });
+            .map(|oversized_index| UntrimmedHistory { history: history.clone(), oversized_index });
         let untrimmed_count = history.len();
         trim(history);
-        // Any dropped change leaves a gap behind an earlier copy, even a change of the same log entry.
-        if history.len() < untrimmed_count {
-            self.0 = untrimmed;
+        let has_dropped_changes = history.len() < untrimmed_count;
+        if has_dropped_changes {
+            // `history` no longer continues where an earlier copy ends, so discard that copy even without a new one.
+            self.saved = copy_if_oversized;
         }
     }
 
-    /// Returns the changes after an index, if the copy has those that `history` lacks.
+    /// Returns the changes after `index`: first the saved ones, then those in `history`.
+    ///
+    /// Returns `None` if the saved changes are not needed, or do not reach back to `index`.
     pub(super) fn changes_after<'a>(
         &'a self,
         history: &'a History<Entry>,
         index: LogIndex,
     ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
-        let untrimmed = self.0.as_ref()?;
-        if index >= untrimmed.last_index {
+        let saved = self.saved.as_ref()?;
+        if index >= saved.oversized_index {
             return None;
         }
-        let dropped_changes = untrimmed.history.after(index).ok()?;
-        Some(dropped_changes.chain(history.retained_after(index)))
+        let Ok(saved_changes) = saved.history.after(index) else { return None };
+        Some(saved_changes.chain(history.retained_after(index)))
     }
 }

@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 /// A contiguous range of keys in lexicographic byte order.
 ///
-/// From feature level 4, the store omits [system keys](crate::kv#system-keys) from a range unless its start has their
-/// prefix.
+/// From feature level 4, the store omits [system keys](crate::kv#system-keys) from a range, unless the range starts at
+/// a system key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Range {
+    /// The inclusive lower bound.
     start: Bytes,
     end: End,
 }
+
+/// The upper bound of a [`Range`].
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum End {
@@ -36,13 +39,14 @@ impl Range {
     #[must_use]
     pub fn prefix(prefix: impl Into<Bytes>) -> Range {
         let start = prefix.into();
-        // The first key after all of these has a greater last byte. A byte of 255 has no successor.
-        let last_below_max = start.iter().rposition(|byte| *byte < u8::MAX);
-        let Some(position) = last_below_max else { return Range { start, end: End::Open } };
-        let mut end_key = start[..=position].to_vec();
-        end_key[position] += 1;
-        let end = End::Before(end_key.into());
-        Range { start, end }
+        // The exclusive end is the prefix with its last byte incremented. Trailing 0xff bytes cannot be incremented, so
+        // they are removed first. If no byte is left, there is no upper bound.
+        let Some(last_position) = start.iter().rposition(|byte| *byte != 0xff) else {
+            return Range { start, end: End::Open };
+        };
+        let mut end_key = start[..=last_position].to_vec();
+        end_key[last_position] += 1;
+        Range { start, end: End::Before(end_key.into()) }
     }
 
     /// Creates the range from `start` (inclusive) to `end` (exclusive).
@@ -57,13 +61,17 @@ impl Range {
         Range { start: Bytes::new(), end: End::Open }
     }
 
-    /// Moves the start of the range forward to `start`, for example to read the next [`Page`](super::Page).
+    /// Removes the keys before `new_start` from the range, for example to read the next [`Page`](super::Page).
     #[must_use]
-    pub fn starting_at(self, start: Bytes) -> Range {
-        let is_past_key = self.end == End::Alone && start > self.start;
-        // Moving past a single key leaves an empty range.
-        let end = if is_past_key { End::Before(start.clone()) } else { self.end };
-        Range { start: start.max(self.start), end }
+    pub fn starting_at(self, new_start: Bytes) -> Range {
+        if new_start <= self.start {
+            return self;
+        }
+        if self.is_single_key() {
+            // Its only key is removed, so the range becomes empty.
+            return Range::between(new_start.clone(), new_start);
+        }
+        Range { start: new_start, end: self.end }
     }
 
     /// Returns the range with `prefix` prepended to each of its keys.
@@ -73,7 +81,8 @@ impl Range {
         let end = match self.end {
             End::Alone => End::Alone,
             End::Before(end) => End::Before(prefixed(&end)),
-            End::Open => Range::prefix(prefixed(b"")).end,
+            // The range extends to the last key with the prefix.
+            End::Open => Range::prefix(prefix.to_vec()).end,
         };
         Range { start: prefixed(&self.start), end }
     }
@@ -103,6 +112,7 @@ impl Range {
             End::Before(end) if end.starts_with(prefix) => true,
             // The range is empty.
             End::Before(end) if *end <= self.start => true,
+            // The range must end exactly where the keys with the prefix end, unless those have no upper bound.
             End::Before(_) | End::Open => {
                 let prefix_end = Range::prefix(prefix.to_vec()).end;
                 prefix_end == End::Open || prefix_end == self.end
@@ -129,9 +139,11 @@ impl Range {
         let length = match &self.end {
             End::Alone => self.start.len(),
             End::Open => 0,
-            // In the range of a prefix, all keys share the whole start, although the exclusive end does not.
+            // In a range from `Range::prefix`, all keys begin with `start`, although the exclusive end does not.
             End::Before(_) if *self == Range::prefix(self.start.clone()) => self.start.len(),
-            End::Before(end) => self.start.iter().zip(end).take_while(|(a, b)| a == b).count(),
+            End::Before(end) => {
+                self.start.iter().zip(end).take_while(|(start_byte, end_byte)| start_byte == end_byte).count()
+            }
         };
         self.start.slice(..length)
     }

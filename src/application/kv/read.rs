@@ -18,14 +18,21 @@ use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
+/// The lowest system key.
+const SYSTEM_KEYS_START: &[u8] = SYSTEM_PREFIX.as_bytes();
 /// Lowest key that sorts after all system keys. They begin with `rivven/`, and `0` follows `/` in ASCII.
 const SYSTEM_KEYS_END: &[u8] = b"rivven0";
 
 impl KeyValue {
-    /// Answers a query. If it is a watch that has waited, none of its keys has changed up to `unchanged_until`.
+    /// Returns the encoded answer to a query.
+    ///
+    /// For a watch that has waited, `unchanged_until` is the index up to which none of its keys has changed.
     pub(super) fn answer_query(&self, query: &Query, unchanged_until: LogIndex) -> Bytes {
         match query {
-            Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
+            Query::Scan(scan) => {
+                let mut bytes_left = scanned_bytes_max();
+                encode_answer(&self.scan(scan, &mut bytes_left))
+            }
             Query::Count(range) => {
                 let count = self.count(range);
                 encode_answer(&Ok(to_u64(count)))
@@ -33,37 +40,29 @@ impl KeyValue {
             Query::Version(key) => encode_answer(&Ok(self.version(key))),
             Query::Held { sessions, from } => encode_answer(&Ok(self.ephemeral_keys_page(sessions, from))),
             Query::Watch { range, after } => {
-                encode_answer(&self.watch_result(range, unchanged_until.max(*after)))
+                let resume_after = unchanged_until.max(*after);
+                encode_answer(&self.watch_result(range, resume_after))
             }
         }
     }
 
+    /// Reads one page of a scan, and subtracts its size from the budget `bytes_left`.
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
         let read_index = scan.at.unwrap_or_else(|| self.last_index());
         // For each key that has changed since `read_index`, the entry that it had then, or `None` if it was absent.
         let mut past_entries = SortedMap::new();
         if read_index < self.last_index() {
             for change in self.changes_after(&scan.range, read_index)? {
-                past_entries.entry(&change.key[..]).or_insert(&change.before);
+                // Only the first change of a key has the entry as of `read_index`.
+                past_entries.entry(&change.key[..]).or_insert(change.before.as_ref());
             }
         }
         let current_entries = self.entries_in(&scan.range).map(|(key, entry)| (&key[..], entry));
-        let mut unchanged_entries =
-            current_entries.filter(|(key, _)| !past_entries.contains_key(key)).peekable();
-        let mut reverted_entries = past_entries
-            .iter()
-            .filter_map(|(key, entry)| entry.as_ref().map(|entry| (*key, entry)))
-            .peekable();
-        // Merge the two sorted sequences.
-        let entries_at_read_index =
-            core::iter::from_fn(|| match (unchanged_entries.peek(), reverted_entries.peek()) {
-                (Some((unchanged_key, _)), Some((reverted_key, _))) if reverted_key < unchanged_key => {
-                    reverted_entries.next()
-                }
-                (Some(_), _) => unchanged_entries.next(),
-                (None, _) => reverted_entries.next(),
-            });
-        let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
+        let unchanged_entries = current_entries.filter(|(key, _)| !past_entries.contains_key(key));
+        let reverted_entries =
+            past_entries.iter().filter_map(|(&key, &entry)| entry.map(|entry| (key, entry)));
+        let entries_at_read_index = merge_by_key(unchanged_entries, reverted_entries);
+        let limit = scan.limit.clamp(1, scanned_keys_max());
         let mut page = Page { entries: Vec::new(), at: read_index, next: None };
         for (key, entry) in entries_at_read_index {
             if page.entries.len() == limit || *bytes_left == 0 {
@@ -73,16 +72,19 @@ impl KeyValue {
             *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
-        // Before the first transaction, `read_index` is 0 by default and no key is deleted, so the page is valid at the index of
-        // its latest write. A scan with a limit of 1 is exempt: clients use it to find out whether there was a transaction, and
-        // rely on index 0 if there was none.
-        if !self.has_history() && limit > 1 {
-            page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(read_index, LogIndex::max);
+        // Without a history, the store does not know its last index, and `read_index` defaults to 0. No key can have been
+        // deleted yet, so the page is valid at the index of its latest write. The exception is a scan with a limit of 1:
+        // clients use it to probe for a history, and expect index 0 if there is none.
+        let is_history_probe = limit == 1;
+        if !self.has_history() && !is_history_probe {
+            for (_, entry) in &page.entries {
+                page.at = page.at.max(entry.modified);
+            }
         }
         Ok(page)
     }
 
-    /// Returns a page of ephemeral keys with their sessions. It begins at `first_key` of the first session.
+    /// Returns a page of `(session, key)` pairs of ephemeral keys. It begins at `first_key` of the first session.
     fn ephemeral_keys_page(
         &self,
         sessions: &RangeInclusive<LogIndex>,
@@ -91,10 +93,10 @@ impl KeyValue {
         let Some(state) = &self.transaction_state else { return Vec::new() };
         let mut page = Vec::new();
         let mut page_bytes = 0;
-        for (session_and_key @ (session, key), ()) in
-            state.ephemeral_keys.iter_from((*sessions.start(), first_key.clone()))
-        {
-            let is_full = page.len() == Knob::ScanKeys.or(SCANNED_MAX) || page_bytes >= SCANNED_BYTES_MAX;
+        let page_start = (*sessions.start(), first_key.clone());
+        for (session_and_key, ()) in state.ephemeral_keys.iter_from(page_start) {
+            let (session, key) = session_and_key;
+            let is_full = page.len() == scanned_keys_max() || page_bytes >= SCANNED_BYTES_MAX;
             if is_full || !sessions.contains(session) {
                 break;
             }
@@ -110,21 +112,23 @@ impl KeyValue {
         if !self.excludes_system_keys(range) {
             return self.entries.count(start, end);
         }
-        let system_start = SYSTEM_PREFIX.as_bytes();
+        // Count the parts of the range before and after the system keys. Either may be empty.
         let ends_before_system_keys = match end {
-            Bound::Included(end) | Bound::Excluded(end) => end <= system_start,
+            Bound::Included(end_key) | Bound::Excluded(end_key) => end_key <= SYSTEM_KEYS_START,
             Bound::Unbounded => false,
         };
-        let first_part_end = if ends_before_system_keys { end } else { Bound::Excluded(system_start) };
-        let count_before_system = self.entries.count(start, first_part_end);
-        let count_after_system = self.entries.count(start.max(SYSTEM_KEYS_END), end);
-        count_before_system + count_after_system
+        let first_part_end = if ends_before_system_keys { end } else { Bound::Excluded(SYSTEM_KEYS_START) };
+        let second_part_start = start.max(SYSTEM_KEYS_END);
+        self.entries.count(start, first_part_end) + self.entries.count(second_part_start, end)
     }
+
+    /// Returns as many changes to `range` after the index `after` as fit into one answer.
 
     fn watch_result(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut answer_bytes = 0;
+        // The changes of a command that was too large for the history are saved outside of it.
         let changes_in_range: Box<dyn Iterator<Item = &Change<Entry>>> =
             match self.oversized_command.changes_after(self.history()?, after) {
                 Some(all_changes) => {
@@ -134,13 +138,14 @@ impl KeyValue {
             };
         for change in changes_in_range {
             let mut change = change.clone();
-            if answer_bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
-                // The answer is full. It ends between two commands. Until then, the changes omit their previous values.
+            if answer_bytes > scanned_bytes_max() {
+                // The answer is full, but it may end only between two commands.
                 if let Some(previous) = changes.last()
                     && previous.at < change.at
                 {
                     return Ok(Changes { until: previous.at, changes });
                 }
+                // The remaining changes of this command omit their previous values, to save space.
                 change.before = None;
             }
             answer_bytes += ENTRY_OVERHEAD_BYTES
@@ -149,6 +154,7 @@ impl KeyValue {
                 + value_bytes(&change.after);
             changes.push(change);
         }
+        // `after` can be the index of a log entry that is later than the store's last command.
         Ok(Changes { changes, until: after.max(self.last_index()) })
     }
 
@@ -159,12 +165,13 @@ impl KeyValue {
         after: LogIndex,
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
+        let compaction_index = history.kept();
         // Compacted changes do not matter if they were all outside the range.
         let is_range_unchanged = |last_changes: &LastChanges| last_changes.is_unchanged_after(range, after);
         let is_complete =
-            after >= history.kept() || self.last_changes.as_ref().is_some_and(is_range_unchanged);
+            after >= compaction_index || self.last_changes.as_ref().is_some_and(is_range_unchanged);
         if !is_complete {
-            return Err(Compacted { after, kept: history.kept() }.into());
+            return Err(Compacted { after, kept: compaction_index }.into());
         }
         Ok(history.retained_after(after).filter(|change| self.range_includes(range, &change.key)))
     }
@@ -172,27 +179,55 @@ impl KeyValue {
     /// Returns the current entries of a range, in order.
     pub(super) fn entries_in<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
         let excludes_system_keys = self.excludes_system_keys(range);
-        // If system keys are excluded, the range has two parts: one before them, and one after them.
-        let is_in_first_part = move |key: &Key| !excludes_system_keys || key[..] < *SYSTEM_PREFIX.as_bytes();
-        let from_start = self.entries.from(Bound::Included(&range.start()[..]));
-        let before_system = from_start.take_while(move |(key, _)| is_in_first_part(key));
-        // Without the exclusion, the first part is the whole range.
-        let after_system = if excludes_system_keys {
-            Some(self.entries.from(Bound::Included(SYSTEM_KEYS_END.max(range.start()))))
+        let start = &range.start()[..];
+        // If system keys are excluded, the first part of the range ends before them, and a second part starts after
+        // them. Otherwise, the first part is the whole range.
+        let is_in_first_part = move |key: &[u8]| !excludes_system_keys || key < SYSTEM_KEYS_START;
+        let first_part =
+            self.entries.from(Bound::Included(start)).take_while(move |(key, _)| is_in_first_part(key));
+        let second_part = if excludes_system_keys {
+            Some(self.entries.from(Bound::Included(start.max(SYSTEM_KEYS_END))))
         } else {
             None
         };
-        let entries = before_system.chain(after_system.into_iter().flatten());
-        entries.take_while(|(key, _)| range.contains(key)).map(|(key, versioned)| (key, &versioned.entry))
+        first_part
+            .chain(second_part.into_iter().flatten())
+            .take_while(|(key, _)| range.contains(key))
+            .map(|(key, versioned)| (key, &versioned.entry))
     }
 
-    /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
+    /// Like [`Range::contains`], but `false` for a system key if the range excludes those.
     fn range_includes(&self, range: &Range, key: &[u8]) -> bool {
         range.contains(key)
             && !(self.excludes_system_keys(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
 
+    /// Returns whether system keys are hidden from a range. Only a range that starts at one of them sees them.
     fn excludes_system_keys(&self, range: &Range) -> bool {
         self.follows_system_keys_level() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
     }
+}
+
+/// Merges two sequences that are sorted by key, and have no key in common.
+fn merge_by_key<K: Ord, V>(
+    left: impl Iterator<Item = (K, V)>,
+    right: impl Iterator<Item = (K, V)>,
+) -> impl Iterator<Item = (K, V)> {
+    let mut left = left.peekable();
+    let mut right = right.peekable();
+    core::iter::from_fn(move || match (left.peek(), right.peek()) {
+        (Some((left_key, _)), Some((right_key, _))) if right_key < left_key => right.next(),
+        (Some(_), _) => left.next(),
+        (None, _) => right.next(),
+    })
+}
+
+/// Returns [`SCANNED_MAX`], unless the simulator has lowered the limit.
+fn scanned_keys_max() -> usize {
+    Knob::ScanKeys.or(SCANNED_MAX)
+}
+
+/// Returns [`SCANNED_BYTES_MAX`], unless the simulator has lowered the limit.
+pub(super) fn scanned_bytes_max() -> usize {
+    Knob::ScanBytes.or(SCANNED_BYTES_MAX)
 }

@@ -1,4 +1,12 @@
-//! The three snapshot formats. The store writes the oldest one that holds its state, so that earlier releases can read it.
+//! The snapshot formats of the store.
+//!
+//! The store writes the oldest format that can hold its state, so that earlier releases can read the snapshot.
+//!
+//! | Format | Written | Content after the prefix |
+//! |---|---|---|
+//! | values, without a prefix | at first | the value of each key |
+//! | history | from the first transaction | the [`Entry`] of each key, [`TransactionState`] |
+//! | key versions | from feature level 4 | the [`VersionedEntry`] of each key, any [`TransactionState`], [`LastChanges`] |
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -13,19 +21,19 @@ use crate::base::codec;
 use crate::base::shared_map::SharedMap;
 use crate::base::sorted_map::SortedMap;
 
-/// First bytes of a snapshot with a history. A snapshot without one begins with the number of its keys, which never
-/// begins with 255.
+/// First bytes of the history format. The values format begins with a varint, whose first byte is never `0xff`.
 const HISTORY_FORMAT_PREFIX: [u8; 2] = [0xff, 1];
 
-/// First bytes of a snapshot of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
+/// First bytes of the key versions format.
 const KEY_VERSIONS_FORMAT_PREFIX: [u8; 2] = [0xff, 2];
 
-/// Minimum size of an entry in a snapshot, without its key and value, in bytes: their lengths.
+/// The least that a snapshot adds to a key and its value: one byte for the length of each.
 const ENTRY_OVERHEAD_BYTES_MIN: usize = 2;
 
-/// Serializes only a part of each value, for the older snapshot formats.
+/// The entries of the store, serialized as a map with only the part of each entry that an older format has.
 struct ProjectedMap<'a, T> {
     entries: &'a SharedMap<Key, VersionedEntry>,
+    /// Selects the part to serialize.
     project: fn(&VersionedEntry) -> &T,
 }
 
@@ -43,22 +51,21 @@ impl<T: Serialize> Serialize for ProjectedMap<'_, T> {
 impl KeyValue {
     /// Returns a lower bound for the length of a snapshot.
     pub(super) fn snapshot_bytes_min(&self) -> usize {
-        let history_bytes = self.transaction_state.as_ref().map_or(0, |state| state.history.bytes());
-        self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES_MIN + history_bytes
+        self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES_MIN + self.history_bytes()
+    }
+
+    fn history_bytes(&self) -> usize {
+        self.transaction_state.as_ref().map_or(0, |state| state.history.bytes())
     }
 
     pub(super) fn append_snapshot(&self, buffer: &mut Vec<u8>) {
-        // Reserve once, because a growing buffer would copy the state several times.
-        let entry_bytes = |(key, versioned): (&Key, &VersionedEntry)| {
-            ENTRY_OVERHEAD_BYTES + key.len() + versioned.entry.value.len()
-        };
-        let entries_bytes: usize = self.entries.iter().map(entry_bytes).sum();
-        let history_bytes = self.transaction_state.as_ref().map_or(0, |state| state.history.bytes());
-        buffer.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + history_bytes);
+        // Reserve the estimated size once, because a growing buffer would copy the state several times.
+        let entries_bytes = self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES;
+        buffer.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + self.history_bytes());
         match (&self.transaction_state, &self.last_changes) {
-            (state, Some(last_changes)) => {
+            (optional_state, Some(last_changes)) => {
                 buffer.extend_from_slice(&KEY_VERSIONS_FORMAT_PREFIX);
-                codec::encode_into(&(&self.entries, state, last_changes), buffer);
+                codec::encode_into(&(&self.entries, optional_state, last_changes), buffer);
             }
             (Some(state), None) => {
                 buffer.extend_from_slice(&HISTORY_FORMAT_PREFIX);
@@ -75,24 +82,25 @@ impl KeyValue {
 
     pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let restore_error = |error: codec::CodecError| RestoreError(error.to_string());
-        if let Some(snapshot) = snapshot.strip_prefix(&KEY_VERSIONS_FORMAT_PREFIX) {
-            let (keys, state, last_changes) = codec::decode_state(snapshot).map_err(restore_error)?;
+        if let Some(content) = snapshot.strip_prefix(&KEY_VERSIONS_FORMAT_PREFIX) {
+            let (keys, state, last_changes) = codec::decode_state(content).map_err(restore_error)?;
             *self = KeyValue::from_parts(keys, state, Some(last_changes));
-            return Ok(());
+        } else if let Some(content) = snapshot.strip_prefix(&HISTORY_FORMAT_PREFIX) {
+            let (unversioned_entries, state): (SortedMap<Key, Entry>, TransactionState) =
+                codec::decode_state(content).map_err(restore_error)?;
+            let entries = unversioned_entries
+                .into_iter()
+                .map(|(key, entry)| (key, VersionedEntry::from(entry)))
+                .collect();
+            *self = KeyValue::from_parts(entries, Some(state), None);
+        } else {
+            let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(restore_error)?;
+            let entries = values
+                .into_iter()
+                .map(|(key, value)| (Key::from(key), VersionedEntry::from(entry_without_indexes(value))))
+                .collect();
+            *self = KeyValue::from_parts(entries, None, None);
         }
-        if let Some(snapshot) = snapshot.strip_prefix(&HISTORY_FORMAT_PREFIX) {
-            let (entries, state): (SortedMap<Key, Entry>, _) =
-                codec::decode_state(snapshot).map_err(restore_error)?;
-            let keys = entries.into_iter().map(|(key, entry)| (key, entry.into())).collect();
-            *self = KeyValue::from_parts(keys, Some(state), None);
-            return Ok(());
-        }
-        let values: SortedMap<Bytes, Bytes> = codec::decode_state(snapshot).map_err(restore_error)?;
-        let keys = values
-            .into_iter()
-            .map(|(key, value): (Bytes, _)| (key.into(), entry_without_indexes(value).into()))
-            .collect();
-        *self = KeyValue::from_parts(keys, None, None);
         Ok(())
     }
 

@@ -11,13 +11,21 @@ use super::oversized::OversizedCommand;
 use super::transaction::{Entry, Operation, Query, Refusal, Transacted, Transaction, encode_answer};
 use crate::application::access::Authorizer;
 use crate::application::history::History;
+use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::{
     Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine,
 };
-use crate::base::codec;
+use crate::base::codec::{self, CodecError};
 use crate::base::features::{SYSTEM_KEYS, TRANSACTIONS};
 use crate::base::id::LogIndex;
 use crate::base::shared_map::SharedMap;
+
+/// Maximum length of a transaction that may still set ephemeral keys while the disk is full.
+pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
+/// Approximate size of an encoded entry without its key and value, in bytes.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 24;
+/// Stands for a log index that the store has not recorded.
+pub(super) const UNRECORDED_INDEX: LogIndex = LogIndex::new(0);
 
 /// The built-in state machine: an ordered key-value store with transactions, watches and ephemeral keys.
 ///
@@ -57,17 +65,19 @@ use crate::base::shared_map::SharedMap;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
     pub(super) entries: SharedMap<Key, VersionedEntry>,
-    /// `None` before the first transaction.
+    /// The history and the ephemeral keys. `None` before the first transaction.
     pub(super) transaction_state: Option<TransactionState>,
-    /// Summary of the changes that the history has dropped. `None` before the first command at feature level [`SYSTEM_KEYS`].
+    /// Summary of the changes that the history has dropped.
+    ///
+    /// `None` before the first command at feature level [`SYSTEM_KEYS`].
     pub(super) last_changes: Option<LastChanges>,
-    /// Size of all keys and values.
+    /// Size of all current keys and values, without the history.
     pub(super) live_bytes: usize,
     /// Keeps the changes of a command that was too large for the history, so that watches still see them.
     pub(super) oversized_command: OversizedCommand,
 }
 
-/// A value in the store.
+/// An [`Entry`] with the version of its key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct VersionedEntry {
     pub(super) entry: Entry,
@@ -75,6 +85,7 @@ pub(super) struct VersionedEntry {
     pub(super) version: u64,
 }
 
+/// Gives the entry the version of a key that was set once.
 impl From<Entry> for VersionedEntry {
     fn from(entry: Entry) -> VersionedEntry {
         VersionedEntry { entry, version: 1 }
@@ -84,7 +95,7 @@ impl From<Entry> for VersionedEntry {
 /// State that only transactions and watches need.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct TransactionState {
-    /// Index of the last command.
+    /// Index of the last log entry that the store has applied.
     pub(super) last_index: LogIndex,
     pub(super) history: History<Entry>,
     /// The set of ephemeral keys, each as the ID of its session and the key.
@@ -93,11 +104,12 @@ pub(super) struct TransactionState {
 
 impl TransactionState {
     pub(super) fn ephemeral_keys_of(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
-        // No key sorts before the empty one.
-        let ephemeral_keys = self.ephemeral_keys.iter_from((session, Bytes::new()));
-        ephemeral_keys
-            .take_while(move |((key_session, _), ())| *key_session == session)
-            .map(|((_, key), ())| key)
+        let lowest_key = Bytes::new();
+        self.ephemeral_keys
+            .iter_from((session, lowest_key))
+            .map(|(session_and_key, ())| session_and_key)
+            .take_while(move |(key_session, _)| *key_session == session)
+            .map(|(_, key)| key)
     }
 }
 
@@ -110,7 +122,9 @@ impl KeyValue {
         self.transaction_state.is_some()
     }
 
-    /// Returns whether the store follows feature level [`SYSTEM_KEYS`]: it counts versions, and hides system keys.
+    /// Returns whether the store has applied a command at feature level [`SYSTEM_KEYS`] or above.
+    ///
+    /// From then on, it counts the versions of keys, hides system keys from other ranges, and keeps `last_changes`.
     pub(super) fn follows_system_keys_level(&self) -> bool {
         self.last_changes.is_some()
     }
@@ -132,30 +146,41 @@ impl KeyValue {
         self.entry(key).map(|entry| entry.value.clone())
     }
 
-    /// Returns the index of the last command; 0 before the first transaction.
+    /// Returns the index of the last log entry that the store has applied. It is unrecorded before the first transaction.
     pub(super) fn last_index(&self) -> LogIndex {
-        self.transaction_state.as_ref().map_or(LogIndex::default(), |state| state.last_index)
+        self.transaction_state.as_ref().map_or(UNRECORDED_INDEX, |state| state.last_index)
     }
 
     pub(super) fn history(&self) -> Result<&History<Entry>, Refusal> {
         self.transaction_state.as_ref().map(|state| &state.history).ok_or(Refusal::NoHistory)
     }
+
+    /// Runs a decoded transaction, unless the feature level is too low for it.
+    fn apply_transaction(
+        &mut self,
+        context: &Context,
+        decoded: Result<Transaction, CodecError>,
+    ) -> Result<Transacted, Refusal> {
+        if context.feature_level < TRANSACTIONS {
+            return Err(Refusal::FeatureLevel { level: context.feature_level });
+        }
+        let Ok(transaction) = decoded else { return Err(Refusal::Malformed) };
+        // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
+        if context.feature_level < SYSTEM_KEYS && transaction.tests_key_version() {
+            return Err(Refusal::Malformed);
+        }
+        self.transact(context, transaction)
+    }
 }
 
-/// Returns an entry whose indexes are 0, for a store that does not record them yet.
+/// Returns an entry for a store that does not record indexes yet.
 pub(super) fn entry_without_indexes(value: Bytes) -> Entry {
-    let zero = LogIndex::default();
-    Entry { value, created: zero, modified: zero, session: None }
+    Entry { value, created: UNRECORDED_INDEX, modified: UNRECORDED_INDEX, session: None }
 }
-
-/// Longest command, in bytes, whose ephemeral keys do not count as growing the state.
-pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
-/// Approximate size of an entry in an answer, without its key and value, in bytes.
-pub(super) const ENTRY_OVERHEAD_BYTES: usize = 24;
 
 impl StateMachine for KeyValue {
     fn rules(&self) -> Rules {
-        Rules::new(KeyValue::NAME, 1..=1)
+        Rules::new(KeyValue::NAME, FIRST_VERSION..=FIRST_VERSION)
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -163,6 +188,7 @@ impl StateMachine for KeyValue {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        // Only a transaction starts the history, so other commands record their index only once it exists.
         if self.has_history() {
             self.record_command_index(context.index);
         }
@@ -170,22 +196,12 @@ impl StateMachine for KeyValue {
             self.enter_system_keys_level();
         }
         let answer = match Transaction::decode(command) {
+            Some(decoded) => encode_answer(&self.apply_transaction(context, decoded)),
             // It is not a transaction, but a command on a single key.
             None => match codec::decode_borrowed::<BorrowedCommand<'_>>(command) {
-                Ok(command) => self.execute_command(context, &command).encode(),
+                Ok(decoded) => self.execute_command(context, &decoded).encode(),
                 Err(_) => Answer::Malformed.encode(),
             },
-            Some(_) if context.feature_level < TRANSACTIONS => {
-                encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
-            }
-            // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
-            Some(Ok(transaction))
-                if context.feature_level < SYSTEM_KEYS && transaction.tests_key_version() =>
-            {
-                encode_answer::<Transacted>(&Err(Refusal::Malformed))
-            }
-            Some(Err(_)) => encode_answer::<Transacted>(&Err(Refusal::Malformed)),
-            Some(Ok(transaction)) => encode_answer(&self.transact(context, transaction)),
         };
         self.trim_history();
         answer
@@ -205,6 +221,7 @@ impl StateMachine for KeyValue {
         self.trim_history();
     }
 
+    /// A recovery can lose changes that clients have seen, so the history starts over.
     fn recovered(&mut self, context: &Context) {
         let Some(state) = &mut self.transaction_state else { return };
         state.last_index = context.index;
@@ -215,30 +232,37 @@ impl StateMachine for KeyValue {
         }
     }
 
-    /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
+    /// Every put grows the state, except for ephemeral keys in a short transaction, so that locks work on a full disk.
     fn grows(&self, command: &[u8]) -> bool {
-        let is_long = command.len() > EPHEMERAL_COMMAND_BYTES_MAX;
+        let is_short = command.len() <= EPHEMERAL_COMMAND_BYTES_MAX;
         let is_growing_put = |operation: &Operation| match operation {
-            Operation::Put { is_held, .. } => is_long || !is_held,
+            Operation::Put { is_held: is_ephemeral, .. } => !(*is_ephemeral && is_short),
             Operation::Delete(_) | Operation::Scan(_) => false,
         };
         match Transaction::decode(command) {
-            Some(transaction) => transaction.is_ok_and(|transaction| {
+            Some(Ok(transaction)) => {
                 transaction.then.iter().chain(&transaction.otherwise).any(is_growing_put)
-            }),
+            }
+            // A malformed transaction changes nothing.
+            Some(Err(_)) => false,
+            // Of the commands on a single key, only `Get` does not write.
             None => !matches!(codec::decode_borrowed(command), Ok(BorrowedCommand::Get { .. })),
         }
     }
 
     /// Answers a [`Query`]. Any other bytes are treated as a key, whose value is returned as [`Answer::Value`].
     fn query(&self, query: &[u8]) -> Bytes {
+        // The query has not waited, so no index is known up to which its keys are unchanged.
         let unchanged_until = LogIndex::default();
         self.query_again(query, unchanged_until)
     }
 
     fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
         match Query::decode(query) {
-            None => encode_value_answer(self.entry(query).map(|entry| &entry.value)),
+            None => {
+                let key = query;
+                encode_value_answer(self.entry(key).map(|entry| &entry.value))
+            }
             Some(Ok(query)) => self.answer_query(&query, unchanged_until),
             Some(Err(_)) => encode_answer::<()>(&Err(Refusal::Malformed)),
         }
@@ -246,8 +270,9 @@ impl StateMachine for KeyValue {
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let Some(Ok(Query::Watch { range, after })) = Query::decode(query) else { return None };
-        let has_changes = self.changes_after(&range, after).ok()?.next().is_some();
-        (!has_changes).then(|| range.common_prefix())
+        // A watch that fails, for example because its changes are compacted, is answered at once.
+        let Ok(mut changes) = self.changes_after(&range, after) else { return None };
+        if changes.next().is_some() { None } else { Some(range.common_prefix()) }
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
@@ -276,8 +301,11 @@ impl StateMachine for KeyValue {
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        let mut store = KeyValue::default();
-        Some(Decoder::new(|_, snapshot| store.restore(snapshot).map(|()| store)))
+        Some(Decoder::new(|_version, snapshot| {
+            let mut store = KeyValue::default();
+            store.restore(snapshot)?;
+            Ok(store)
+        }))
     }
 
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::own::strip_own_query;
 use super::range::Range;
 use crate::application::history::{Change, Compacted};
 use crate::base::codec::{self, CodecError};
@@ -16,20 +17,25 @@ use crate::base::id::LogIndex;
 pub const OPERATIONS_MAX: usize = 128;
 /// Maximum number of keys that one transaction deletes.
 pub const DELETED_MAX: usize = 1000;
-/// Maximum number of keys that are attached to one session.
+/// Maximum number of ephemeral keys that one session holds.
 pub const HELD_MAX: usize = 250;
 /// Maximum number of keys that one scan returns.
 pub const SCANNED_MAX: usize = 10_000;
 /// Size in bytes at which a scan ends its page. All scans of one transaction share this budget.
 pub const SCANNED_BYTES_MAX: usize = 1024 * 1024;
 
-/// First byte of a transaction, and of the result of a transaction or a [`Query`]. No [`Command`] begins with it, so a
-/// 0.1.0 node returns [`Answer::Malformed`] and changes nothing.
+/// First byte of an encoded transaction.
+///
+/// No [`Command`] begins with it, so a 0.1.0 node returns [`Answer::Malformed`] and changes nothing.
 ///
 /// [`Command`]: super::command::Command
 /// [`Answer::Malformed`]: super::command::Answer::Malformed
 const TRANSACTION_PREFIX: u8 = 0xc1;
-/// First bytes of a [`Query`]. A query without them is a key.
+/// First byte of the answer to a transaction or a [`Query`]. The answer to a command on a single key never begins with it.
+const ANSWER_PREFIX: u8 = TRANSACTION_PREFIX;
+/// First bytes of an encoded [`Query`].
+///
+/// The store reads any other query as a key, so these are arbitrary bytes with which a key is unlikely to begin.
 const QUERY_PREFIX: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
 
 /// The value of a key, with the log indexes of its creation and its last modification.
@@ -41,7 +47,7 @@ pub struct Entry {
     pub created: LogIndex,
     /// Index of the last command that set the key, or 0 if the store did not record indexes yet.
     pub modified: LogIndex,
-    /// Session that the key is attached to, if any. The key is deleted when that session ends.
+    /// For an ephemeral key, the ID of the session that it is attached to. The key is deleted when that session ends.
     pub session: Option<LogIndex>,
 }
 
@@ -104,12 +110,12 @@ impl Transaction {
         encode_with_prefix(&[TRANSACTION_PREFIX], self)
     }
 
-    /// Checks whether a condition needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
+    /// Returns whether any condition is a [`Test::Version`], which needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
     pub(super) fn tests_key_version(&self) -> bool {
         self.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)))
     }
 
-    /// Decodes a command, if it is a transaction.
+    /// Decodes a transaction. Returns `None` if `command` lacks the prefix of one, and so is a command on a single key.
     pub(super) fn decode(command: &[u8]) -> Option<Result<Transaction, CodecError>> {
         command.strip_prefix(&[TRANSACTION_PREFIX]).map(codec::decode)
     }
@@ -208,7 +214,7 @@ impl Scan {
 pub struct Page {
     /// The keys and their values, in key order.
     pub entries: Vec<(Bytes, Entry)>,
-    /// Index at which the keys were read.
+    /// Log index as of which the keys were read, like the revision of an etcd response.
     pub at: LogIndex,
     /// Key at which the next page starts, or `None` if this is the last page.
     pub next: Option<Bytes>,
@@ -220,8 +226,9 @@ pub struct Page {
 pub enum Outcome {
     /// The key was set. Contains its previous entry, if it existed.
     ///
-    /// If the previous values of a transaction exceed 16 MiB in total, it is applied, but the client reports `Unknown`. An
-    /// [`Operation::Delete`] of the key before the put avoids that, and restarts the key's version and creation index.
+    /// If the previous values of all puts exceed 16 MiB in total, the result is too large to send. The transaction is
+    /// applied, but the client reports its outcome as unknown. To avoid that, put an [`Operation::Delete`] of the key
+    /// before the put, which also resets the key's version and creation index.
     Put(Option<Entry>),
     /// The number of keys that were deleted.
     Deleted(u64),
@@ -232,7 +239,7 @@ pub enum Outcome {
 /// Result of a [`Transaction`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Transacted {
-    /// Whether all conditions held.
+    /// Whether all conditions were met, so that the `then` branch was applied.
     pub is_met: bool,
     /// Log index of the transaction, which is also the modification index of the keys that it set.
     pub at: LogIndex,
@@ -246,7 +253,7 @@ pub struct Changes {
     /// The changes, in log order. If one command takes the result beyond [`SCANNED_BYTES_MAX`], its remaining changes
     /// omit their previous values.
     pub changes: Vec<Change<Entry>>,
-    /// Index up to which the list is complete.
+    /// Index up to which `changes` is complete, inclusive. Resume the watch after it.
     pub until: LogIndex,
 }
 
@@ -307,12 +314,14 @@ pub enum Query {
     },
     /// Returns the version of a key, as defined by [`Test::Version`]. The result is a `u64`.
     Version(Bytes),
-    /// Returns the next ephemeral keys, ordered by session. The result is a `Vec<(LogIndex, Bytes)>`, empty after the last.
+    /// Lists one page of the ephemeral keys that sessions hold, ordered by session and then by key.
+    ///
+    /// The result is a `Vec<(LogIndex, Bytes)>` of session IDs and keys. It is empty if there are no more keys.
     #[non_exhaustive]
     Held {
-        /// IDs of the first and the last session.
+        /// The range of session IDs to list.
         sessions: RangeInclusive<LogIndex>,
-        /// The lowest key to return of the first session.
+        /// Where the page begins: lower keys of the first session in `sessions` are skipped.
         from: Bytes,
     },
 }
@@ -324,7 +333,7 @@ impl Query {
         encode_with_prefix(QUERY_PREFIX, self)
     }
 
-    /// Decodes a query, unless it is a key.
+    /// Decodes a query. Returns `None` if `query` lacks the prefix of one, and so is a key to read.
     pub(super) fn decode(query: &[u8]) -> Option<Result<Query, CodecError>> {
         query.strip_prefix(QUERY_PREFIX).map(codec::decode)
     }
@@ -335,23 +344,23 @@ impl Query {
 /// A single-key query for such a key would be misinterpreted, so read it with [`Command::Get`](super::command::Command::Get).
 #[must_use]
 pub fn looks_like_a_query(key: &[u8]) -> bool {
-    key.starts_with(QUERY_PREFIX) || super::strip_own_query(key).is_some()
+    key.starts_with(QUERY_PREFIX) || strip_own_query(key).is_some()
 }
 
 /// Encodes the answer to a transaction or a query.
 pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes {
-    encode_with_prefix(&[TRANSACTION_PREFIX], answer)
+    encode_with_prefix(&[ANSWER_PREFIX], answer)
 }
 
 /// Decodes the result of a [`Transaction`], which is a [`Transacted`], or the result of a [`Query`].
 ///
 /// # Errors
 ///
-/// Returns [`CodecError`] if the bytes are not such a result, because the cluster runs a different state machine or the
-/// node runs an older release.
+/// The outer error is a [`CodecError`] if the bytes are not such a result, because the cluster runs a different state
+/// machine or the node runs an older release. The inner error is the store's [`Refusal`] of the request.
 pub fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<Result<T, Refusal>, CodecError> {
-    match answer.strip_prefix(&[TRANSACTION_PREFIX]) {
-        Some(answer) => codec::decode(answer),
+    match answer.strip_prefix(&[ANSWER_PREFIX]) {
+        Some(payload) => codec::decode(payload),
         None => Err(CodecError::Malformed("the node does not support this kind of request".to_owned())),
     }
 }

@@ -1,12 +1,15 @@
 //! Runs the key-value store next to a user's state machine, so that locks, elections and watches work with it.
+//!
+//! In this file, `store` is the key-value store, which the public API calls the *map*. `machine` is the user's state
+//! machine, whose commands and queries the public API calls *own*.
 
 use core::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
-use super::own::{OWN_COMMAND_PREFIX, OWN_QUERY_PREFIX, own_query, strip_own_command, strip_own_query};
+use super::own::{OWN_QUERY_PREFIX, own_query, strip_own_command, strip_own_query};
 use super::store::KeyValue;
-use crate::application::access::Authorizer;
+use crate::application::access::{Authorizer, Permissions};
 use crate::application::rules::FIRST_VERSION;
 use crate::application::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
@@ -14,14 +17,18 @@ use crate::application::state_machine::{
 use crate::base::id::LogIndex;
 use crate::base::primitives::{to_u64, to_usize};
 
-/// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
-const COMBINED_FORMAT_PREFIX: [u8; 2] = [0xff, OWN_COMMAND_PREFIX];
-/// Size of the field after that prefix, which holds the length of the store's part.
-const LENGTH_FIELD_BYTES: usize = 8;
-/// Stands for the unknown index of the last change of a restored state machine. It is later than any index that a watch has seen.
+/// First bytes of a snapshot with both parts. No snapshot of the store alone begins with them.
+///
+/// They are followed by the length of the store's snapshot, the store's snapshot, and the machine's snapshot.
+const COMBINED_FORMAT_PREFIX: [u8; 2] = [0xff, 0xfe];
+/// Size of the field that holds the length of the store's snapshot.
+const LENGTH_FIELD_BYTES: usize = size_of::<u64>();
+/// Stands for the last change of a restored machine. It is after every index, so waiting queries assume a change.
 const UNKNOWN_CHANGE_INDEX: LogIndex = LogIndex::new(u64::MAX);
-/// An index that no history has compacted, so that `changed_keys` returns `None` for it only if it is not implemented.
+/// An index that no log reaches, and so no history has compacted. It leaves room for the machine to add to it.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
+/// The key that is reported as changed after every change of a machine that does not implement `changed_keys`.
+const ANY_MACHINE_KEY: &[u8] = OWN_QUERY_PREFIX;
 
 /// Runs the built-in key-value store next to your own state machine, on the same Raft log.
 ///
@@ -29,9 +36,8 @@ const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 /// one log, your commands are ordered with respect to lock operations.
 ///
 /// Commands and queries go to the store unless they are wrapped with [`own_command`](super::own_command) or
-/// [`own_query`]. A
-/// [typed client](crate::Client::typed) wraps them automatically. The name and the versions are those of your state
-/// machine.
+/// [`own_query`]. A [typed client](crate::Client::typed) wraps them automatically. The name and the versions are those
+/// of your state machine.
 ///
 /// The wrapper changes the snapshot format. To introduce it in an existing cluster, use
 /// [`map_since`](WithMap::map_since) or [`machine_since`](WithMap::machine_since).
@@ -39,46 +45,62 @@ const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 pub struct WithMap<S> {
     store: KeyValue,
     machine: S,
-    /// First version that includes the store.
-    map_since: u16,
-    /// First version that includes the user's state machine.
-    machine_since: u16,
-    /// The active version.
+    layout: Layout,
+    /// The active version of the state machine.
     version: u16,
-    /// Index of the last call that may have changed the user's state machine.
+    /// Index of the last log entry that may have changed `machine`.
     last_machine_change_index: LogIndex,
 }
 
-/// The first version that has each of the two parts.
-#[derive(Clone, Copy)]
-struct FirstVersions {
-    store: u16,
-    machine: u16,
+/// Which of the two parts each version of the state machine includes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Layout {
+    /// First version that includes the store.
+    store_since: u16,
+    /// First version that includes the machine.
+    machine_since: u16,
 }
 
-/// Part that a command or a query is for.
+/// The part that a command or a query is for, with the bytes to pass to that part.
 enum Destination<'a> {
     Store(&'a [u8]),
     Machine(&'a [u8]),
 }
 
-impl<'a> Destination<'a> {
-    /// Routes a command or a query. If `bytes` have the prefix of the user's state machine, `machine_payload` is the rest.
-    fn of(
-        first_versions: FirstVersions,
+impl Layout {
+    fn has_store(self, version: u16) -> bool {
+        version >= self.store_since
+    }
+
+    fn has_machine(self, version: u16) -> bool {
+        version >= self.machine_since
+    }
+
+    fn route_command(self, version: u16, command: &[u8]) -> Destination<'_> {
+        self.route(version, command, strip_own_command)
+    }
+
+    fn route_query(self, version: u16, query: &[u8]) -> Destination<'_> {
+        self.route(version, query, strip_own_query)
+    }
+
+    /// `strip_machine_prefix` returns the payload of a request that is marked for the machine, and otherwise `None`.
+    fn route(
+        self,
         version: u16,
-        bytes: &'a [u8],
-        machine_payload: Option<&'a [u8]>,
-    ) -> Destination<'a> {
-        if version < first_versions.store {
-            return Destination::Machine(bytes);
+        request: &[u8],
+        strip_machine_prefix: impl FnOnce(&[u8]) -> Option<&[u8]>,
+    ) -> Destination<'_> {
+        if !self.has_store(version) {
+            // The machine runs alone, so its requests are not marked.
+            return Destination::Machine(request);
         }
-        match machine_payload {
-            Some(machine_payload) if version >= first_versions.machine => {
-                Destination::Machine(machine_payload)
-            }
-            Some(_) | None => Destination::Store(bytes),
+        if self.has_machine(version)
+            && let Some(payload) = strip_machine_prefix(request)
+        {
+            return Destination::Machine(payload);
         }
+        Destination::Store(request)
     }
 }
 
@@ -89,8 +111,7 @@ impl<S: StateMachine> WithMap<S> {
         WithMap {
             store: KeyValue::default(),
             machine,
-            map_since: FIRST_VERSION,
-            machine_since: FIRST_VERSION,
+            layout: Layout { store_since: FIRST_VERSION, machine_since: FIRST_VERSION },
             version: FIRST_VERSION,
             last_machine_change_index: LogIndex::default(),
         }
@@ -102,7 +123,7 @@ impl<S: StateMachine> WithMap<S> {
     /// keep its format.
     #[must_use]
     pub fn map_since(mut self, version: u16) -> WithMap<S> {
-        self.map_since = version;
+        self.layout.store_since = version;
         self
     }
 
@@ -111,7 +132,7 @@ impl<S: StateMachine> WithMap<S> {
     /// Your state machine must declare [`KeyValue::NAME`] as its previous name, with [`Rules::formerly`].
     #[must_use]
     pub fn machine_since(mut self, version: u16) -> WithMap<S> {
-        self.machine_since = version;
+        self.layout.machine_since = version;
         self
     }
 
@@ -127,48 +148,25 @@ impl<S: StateMachine> WithMap<S> {
         &self.store
     }
 
-    fn first_versions(&self) -> FirstVersions {
-        FirstVersions { store: self.map_since, machine: self.machine_since }
-    }
-
-    fn has_store(&self, version: u16) -> bool {
-        version >= self.map_since
-    }
-
-    fn has_machine(&self, version: u16) -> bool {
-        version >= self.machine_since
-    }
-
-    /// Returns whether the user's state machine can tell which keys have changed.
+    /// Returns whether the machine implements `changed_keys`.
     fn machine_reports_changed_keys(&self) -> bool {
+        // `changed_keys` also returns `None` for a compacted index, so ask for one that cannot be compacted.
         self.machine.changed_keys(FAR_FUTURE_INDEX).is_some()
     }
 
-    fn route<'a>(&self, version: u16, bytes: &'a [u8], machine_payload: Option<&'a [u8]>) -> Destination<'a> {
-        Destination::of(self.first_versions(), version, bytes, machine_payload)
-    }
-
-    fn route_query<'a>(&self, query: &'a [u8]) -> Destination<'a> {
-        self.route(self.version, query, strip_own_query(query))
-    }
-
-    /// Calls only the parts that the active version includes. The other one is not in snapshots, so it must not change.
+    /// Calls only the parts that the active version includes. An inactive part is not in snapshots, so it must not change.
     fn for_active_parts(
         &mut self,
         context: &Context,
         call_store: impl FnOnce(&mut KeyValue),
         call_machine: impl FnOnce(&mut S),
     ) {
-        if self.has_store(context.version) {
+        if self.layout.has_store(context.version) {
             call_store(&mut self.store);
         }
-        if self.has_machine(context.version) {
+        if self.layout.has_machine(context.version) {
             call_machine(&mut self.machine);
         }
-    }
-
-    fn has_both_parts(&self, version: u16) -> bool {
-        self.has_store(version) && self.has_machine(version)
     }
 }
 
@@ -177,10 +175,11 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         self.machine.rules()
     }
 
+    /// Switches to the version that has become active.
     fn raised(&mut self, context: &Context) {
         self.version = context.version;
         self.last_machine_change_index = context.index;
-        self.for_active_parts(context, |part| part.raised(context), |part| part.raised(context));
+        self.for_active_parts(context, |store| store.raised(context), |machine| machine.raised(context));
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -188,7 +187,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        match self.route(context.version, command, strip_own_command(command)) {
+        match self.layout.route_command(context.version, command) {
             Destination::Store(command) => self.store.apply_in(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change_index = context.index;
@@ -198,7 +197,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
-        match self.route(context.version, command, strip_own_command(command)) {
+        match self.layout.route_command(context.version, command) {
             Destination::Store(command) => self.store.try_apply(context, command),
             Destination::Machine(command) => {
                 self.last_machine_change_index = context.index;
@@ -208,40 +207,39 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn authorizer(&self) -> Authorizer {
-        let first_versions = self.first_versions();
+        let layout = self.layout;
         let store_authorizer = self.store.authorizer();
         let machine_authorizer = self.machine.authorizer();
-        let store_for_queries = store_authorizer.clone();
-        let machine_for_queries = machine_authorizer.clone();
-        Authorizer::new(
-            move |permissions, bytes| match Destination::of(
-                first_versions,
-                permissions.version,
-                bytes,
-                strip_own_command(bytes),
-            ) {
-                Destination::Store(command) => store_authorizer.command(permissions, command),
-                Destination::Machine(command) => machine_authorizer.command(permissions, command),
-            },
-            move |permissions, bytes| match Destination::of(
-                first_versions,
-                permissions.version,
-                bytes,
-                strip_own_query(bytes),
-            ) {
-                Destination::Store(query) => store_for_queries.query(permissions, query),
-                Destination::Machine(query) => machine_for_queries.query(permissions, query),
-            },
-        )
+        let check_command = {
+            let store_authorizer = store_authorizer.clone();
+            let machine_authorizer = machine_authorizer.clone();
+            move |permissions: &Permissions<'_>, command: &[u8]| {
+                let destination = layout.route_command(permissions.version, command);
+                match destination {
+                    Destination::Store(command) => store_authorizer.command(permissions, command),
+                    Destination::Machine(command) => machine_authorizer.command(permissions, command),
+                }
+            }
+        };
+        let check_query = move |permissions: &Permissions<'_>, query: &[u8]| {
+            let destination = layout.route_query(permissions.version, query);
+            match destination {
+                Destination::Store(query) => store_authorizer.query(permissions, query),
+                Destination::Machine(query) => machine_authorizer.query(permissions, query),
+            }
+        };
+        Authorizer::new(check_command, check_query)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        if self.has_machine(self.version) { self.machine.next_deadline() } else { None }
+        if self.layout.has_machine(self.version) { self.machine.next_deadline() } else { None }
     }
 
     fn deadline_reached(&mut self, context: &Context) {
         self.last_machine_change_index = context.index;
-        self.for_active_parts(context, |_| {}, |part| part.deadline_reached(context));
+        if self.layout.has_machine(context.version) {
+            self.machine.deadline_reached(context);
+        }
     }
 
     fn runs_inline(&self) -> bool {
@@ -256,32 +254,35 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         self.last_machine_change_index = context.index;
         self.for_active_parts(
             context,
-            |part| part.session_ended(context, session),
-            |part| part.session_ended(context, session),
+            |store| store.session_ended(context, session),
+            |machine| machine.session_ended(context, session),
         );
     }
 
     fn recovered(&mut self, context: &Context) {
-        self.for_active_parts(context, |part| part.recovered(context), |part| part.recovered(context));
+        self.for_active_parts(
+            context,
+            |store| store.recovered(context),
+            |machine| machine.recovered(context),
+        );
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        match self.route(self.version, command, strip_own_command(command)) {
+        match self.layout.route_command(self.version, command) {
             Destination::Store(command) => self.store.grows(command),
             Destination::Machine(command) => self.machine.grows(command),
         }
     }
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        match self.route_query(query) {
+        match self.layout.route_query(self.version, query) {
             Destination::Store(query) => self.store.waits_for(query),
             Destination::Machine(query) => {
                 let prefix = self.machine.waits_for(query)?;
                 if self.machine_reports_changed_keys() {
-                    Some(own_query(&prefix))
+                    Some(namespaced_machine_key(&prefix))
                 } else {
-                    // `changed_keys` reports the bare prefix for every change of such a state machine.
-                    Some(own_query(&[]))
+                    Some(Bytes::from_static(ANY_MACHINE_KEY))
                 }
             }
         }
@@ -291,41 +292,41 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let mut keys = self.store.changed_keys(after)?;
         if self.last_machine_change_index > after {
             match self.machine.changed_keys(after) {
-                Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| own_query(key))),
-                // The history of the user's state machine does not reach back to `after`.
+                Some(machine_keys) => keys.extend(machine_keys.iter().map(|key| namespaced_machine_key(key))),
+                // The machine's history does not reach back to `after`.
                 None if self.machine_reports_changed_keys() => return None,
-                // The state machine reports no keys, so all of its waiting queries wait for the bare prefix.
-                None => keys.push(Bytes::from_static(OWN_QUERY_PREFIX)),
+                // The machine never reports keys, so wake all queries that wait for it.
+                None => keys.push(Bytes::from_static(ANY_MACHINE_KEY)),
             }
         }
         Some(keys)
     }
 
     fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
-        match self.route_query(query) {
+        match self.layout.route_query(self.version, query) {
             Destination::Store(query) => self.store.query_in(context, query),
             Destination::Machine(query) => self.machine.query_in(context, query),
         }
     }
 
     fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
-        match self.route_query(query) {
+        match self.layout.route_query(self.version, query) {
             Destination::Store(_) => None,
             Destination::Machine(query) => self.machine.freeze_query(context, query),
         }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        match self.route_query(query) {
+        match self.layout.route_query(self.version, query) {
             Destination::Store(query) => self.store.query(query),
             Destination::Machine(query) => self.machine.query(query),
         }
     }
 
-    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
-        match self.route_query(query) {
-            Destination::Store(query) => self.store.query_again(query, seen),
-            Destination::Machine(query) => self.machine.query_again(query, seen),
+    fn query_again(&self, query: &[u8], unchanged_until: LogIndex) -> Bytes {
+        match self.layout.route_query(self.version, query) {
+            Destination::Store(query) => self.store.query_again(query, unchanged_until),
+            Destination::Machine(query) => self.machine.query_again(query, unchanged_until),
         }
     }
 
@@ -334,32 +335,35 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn is_larger_than(&self, bytes_max: usize) -> Option<bool> {
-        let Some(machine_bytes_max) = bytes_max.checked_sub(self.store.snapshot_bytes_min()) else {
-            // The store alone is larger.
+        let store_bytes = self.store.snapshot_bytes_min();
+        if store_bytes > bytes_max {
             return Some(true);
-        };
-        if self.has_machine(self.version) {
-            self.machine.is_larger_than(machine_bytes_max)
-        } else {
-            Some(false)
         }
+        if !self.layout.has_machine(self.version) {
+            return Some(false);
+        }
+        self.machine.is_larger_than(bytes_max - store_bytes)
     }
 
     fn freeze(&self) -> Frozen {
-        if !self.has_both_parts(self.version) {
-            return if self.has_store(self.version) { self.store.freeze() } else { self.machine.freeze() };
+        if !self.layout.has_store(self.version) {
+            return self.machine.freeze();
         }
-        let store = self.store.freeze();
-        let machine = self.machine.freeze();
+        if !self.layout.has_machine(self.version) {
+            return self.store.freeze();
+        }
+        let frozen_store = self.store.freeze();
+        let frozen_machine = self.machine.freeze();
         Frozen::appending(move |buffer| {
             buffer.extend_from_slice(&COMBINED_FORMAT_PREFIX);
+            // The length is known only after the store is written, so write a placeholder first.
             let length_offset = buffer.len();
-            buffer.put_bytes(0, LENGTH_FIELD_BYTES);
-            store.append_to(buffer);
-            let store_length = to_u64(buffer.len() - length_offset - LENGTH_FIELD_BYTES);
-            buffer[length_offset..length_offset + LENGTH_FIELD_BYTES]
-                .copy_from_slice(&store_length.to_le_bytes());
-            machine.append_to(buffer);
+            buffer.extend_from_slice(&[0; LENGTH_FIELD_BYTES]);
+            let store_offset = buffer.len();
+            frozen_store.append_to(buffer);
+            let store_length = to_u64(buffer.len() - store_offset);
+            buffer[length_offset..store_offset].copy_from_slice(&store_length.to_le_bytes());
+            frozen_machine.append_to(buffer);
         })
     }
 
@@ -368,9 +372,9 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let (store, machine) = split_snapshot(snapshot, self.has_store(version), self.has_machine(version))?;
-        if let Some(machine) = machine {
-            self.machine.restore_as(version, machine)?;
+        let SplitSnapshot { store, machine_snapshot } = split_snapshot(self.layout, version, snapshot)?;
+        if let Some(machine_snapshot) = machine_snapshot {
+            self.machine.restore_as(version, machine_snapshot)?;
         }
         if let Some(store) = store {
             self.store = store;
@@ -381,13 +385,12 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn decoder(&self) -> Option<Decoder> {
-        let decoder = self.machine.decoder()?;
-        let map_since = self.map_since;
-        let machine_since = self.machine_since;
+        let machine_decoder = self.machine.decoder()?;
+        let layout = self.layout;
         Some(Decoder::new(move |version, snapshot| {
-            let (store, machine) = split_snapshot(snapshot, version >= map_since, version >= machine_since)?;
-            let machine = match machine {
-                Some(machine) => Some(decoder.decode(version, machine)?),
+            let SplitSnapshot { store, machine_snapshot } = split_snapshot(layout, version, snapshot)?;
+            let machine = match machine_snapshot {
+                Some(machine_snapshot) => Some(machine_decoder.decode(version, machine_snapshot)?),
                 None => None,
             };
             Ok(DecodedParts { version, store, machine })
@@ -395,14 +398,14 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn verifier(&self) -> Option<Decoder> {
-        let verifier = self.machine.verifier()?;
-        if !self.has_machine(self.version) {
+        let machine_verifier = self.machine.verifier()?;
+        if !self.layout.has_machine(self.version) {
             return None;
         }
-        let has_store = self.has_store(self.version);
+        let has_store = self.layout.has_store(self.version);
         Some(Decoder::new(move |version, snapshot| {
-            let machine = if has_store { split_combined(snapshot)?.machine } else { snapshot };
-            verifier.decode(version, machine)
+            let machine_snapshot = if has_store { split_combined(snapshot)?.machine } else { snapshot };
+            machine_verifier.decode(version, machine_snapshot)
         }))
     }
 
@@ -423,39 +426,47 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 }
 
-/// The parts that exist in the version of a snapshot.
+/// Prefixes a key of the machine, so that waiting queries do not confuse it with a key of the store.
+fn namespaced_machine_key(key: &[u8]) -> Bytes {
+    own_query(key)
+}
+
+/// A decoded snapshot. A part is `None` if `version` does not include it.
 struct DecodedParts {
     version: u16,
     store: Option<KeyValue>,
     machine: Option<Decoded>,
 }
 
-/// Splits a snapshot into the decoded store and the bytes of the user's state machine. A part that it lacks is `None`.
-fn split_snapshot(
-    snapshot: &[u8],
-    has_store: bool,
-    has_machine: bool,
-) -> Result<(Option<KeyValue>, Option<&[u8]>), RestoreError> {
-    if !has_store {
-        return Ok((None, Some(snapshot)));
+/// A snapshot of which only the store is decoded. A part is `None` if the snapshot's version does not include it.
+struct SplitSnapshot<'a> {
+    store: Option<KeyValue>,
+    machine_snapshot: Option<&'a [u8]>,
+}
+
+fn split_snapshot(layout: Layout, version: u16, snapshot: &[u8]) -> Result<SplitSnapshot<'_>, RestoreError> {
+    if !layout.has_store(version) {
+        return Ok(SplitSnapshot { store: None, machine_snapshot: Some(snapshot) });
     }
-    let (store, machine) = if has_machine {
-        let parts = split_combined(snapshot)?;
-        (parts.store, Some(parts.machine))
-    } else {
-        (snapshot, None)
-    };
-    let mut restored_store = KeyValue::default();
-    restored_store.restore(store)?;
-    Ok((Some(restored_store), machine))
+    let mut store = KeyValue::default();
+    if !layout.has_machine(version) {
+        store.restore(snapshot)?;
+        return Ok(SplitSnapshot { store: Some(store), machine_snapshot: None });
+    }
+    let parts = split_combined(snapshot)?;
+    store.restore(parts.store)?;
+    Ok(SplitSnapshot { store: Some(store), machine_snapshot: Some(parts.machine) })
 }
 
-/// Returns whether a snapshot refers to a state on disk, of a [`Stored`] alone or inside a [`WithMap`].
+/// Returns whether a snapshot refers to a database on disk: it is that of a [`Stored`], alone or inside a [`WithMap`].
 pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
-    Stored::is_snapshot(split_combined(snapshot).map_or(snapshot, |parts| parts.machine))
+    match split_combined(snapshot) {
+        Ok(parts) => Stored::is_snapshot(parts.machine),
+        Err(_) => Stored::is_snapshot(snapshot),
+    }
 }
 
-/// The bytes of the store and those of the user's state machine in a combined snapshot.
+/// The snapshots of the store and of the machine within a combined snapshot.
 struct EncodedParts<'a> {
     store: &'a [u8],
     machine: &'a [u8],

@@ -5,11 +5,12 @@ use bytes::Bytes;
 use super::command::{Answer, BorrowedCommand};
 use super::key::Key;
 use super::last_changes::LastChanges;
-use super::store::{KeyValue, TransactionState, VersionedEntry};
+use super::read::scanned_bytes_max;
+use super::store::{KeyValue, TransactionState, UNRECORDED_INDEX, VersionedEntry};
 use super::system::SYSTEM_PREFIX;
 use super::transaction::{
-    DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, SCANNED_BYTES_MAX, Scan,
-    Test, Transacted, Transaction,
+    DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Refusal, Scan, Test, Transacted,
+    Transaction,
 };
 use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::application::state_machine::Context;
@@ -19,7 +20,7 @@ use crate::base::knobs::Knob;
 use crate::base::primitives::to_u64;
 use crate::base::shared_map::SharedMap;
 
-/// Lower bound for the size limit of the history, in bytes.
+/// Size in bytes that the history may reach however small the live data is.
 const HISTORY_BYTES_MIN: usize = 1024 * 1024;
 
 /// The value to which a key is set.
@@ -44,17 +45,20 @@ fn overwrite(stored_value: &mut Bytes, value: &[u8]) {
 impl KeyValue {
     pub(super) fn execute_command(&mut self, context: &Context, command: &BorrowedCommand<'_>) -> Answer {
         match *command {
-            BorrowedCommand::Put { key, value } => self.put(context, key, value),
-            BorrowedCommand::Get { key } => return Answer::Value(self.value(key)),
+            BorrowedCommand::Put { key, value } => {
+                self.put(context, key, value);
+                Answer::Stored
+            }
+            BorrowedCommand::Get { key } => Answer::Value(self.value(key)),
             BorrowedCommand::CompareAndSet { key, expected, value } => {
                 let current = self.entry(key).map(|entry| &entry.value[..]);
                 if current != expected {
                     return Answer::Conflict(self.value(key));
                 }
                 self.put(context, key, value);
+                Answer::Stored
             }
         }
-        Answer::Stored
     }
 
     pub(super) fn transact(
@@ -62,24 +66,27 @@ impl KeyValue {
         context: &Context,
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
-        let is_met = transaction.conditions.iter().all(|(key, test)| self.condition_holds(key, test));
         let Transaction { conditions, then, otherwise } = transaction;
-        let longest_list_length = conditions.len().max(then.len()).max(otherwise.len());
-        let operations = if is_met { then } else { otherwise };
-        if longest_list_length > OPERATIONS_MAX {
+        if conditions.len() > OPERATIONS_MAX
+            || then.len() > OPERATIONS_MAX
+            || otherwise.len() > OPERATIONS_MAX
+        {
             return Err(Refusal::TooManyOperations);
         }
-        // Nothing may fail after the first change.
+        let is_met = conditions.iter().all(|(key, test)| self.condition_holds(key, test));
+        let operations = if is_met { then } else { otherwise };
+        // There is no rollback, so every possible failure is detected before the first change.
         self.check_operations(context, &operations)?;
         self.record_command_index(context.index);
-        let mut scan_bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
+        let mut scan_bytes_left = scanned_bytes_max();
         let mut outcomes = Vec::new();
         for operation in operations {
             outcomes.push(match operation {
-                Operation::Put { key, value, is_held } => {
-                    let requested_session = if is_held { context.session } else { None };
+                Operation::Put { key, value, is_held: is_ephemeral } => {
+                    let requested_session = if is_ephemeral { context.session } else { None };
                     let session = self.preserved_session(context, &key).or(requested_session);
-                    Outcome::Put(self.set_or_delete(key, Some(NewValue { value, session })))
+                    let previous_entry = self.set_or_delete(key, Some(NewValue { value, session }));
+                    Outcome::Put(previous_entry)
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries_in(&range).map(|(key, _)| key.to_bytes()).collect();
@@ -104,13 +111,17 @@ impl KeyValue {
         scan: Scan,
         scan_bytes_left: &mut usize,
     ) -> Result<Page, Refusal> {
-        let read_index = match scan.at {
-            Some(read_index) if context.feature_level < EXACT_SCANS => read_index,
-            Some(_) | None => return self.scan(&scan, scan_bytes_left),
-        };
-        // Releases before 0.1.4 undo only the changes after the compacted index, and all replicas must agree.
-        let scan = Scan { at: Some(read_index.max(self.history()?.kept())), ..scan };
-        Ok(Page { at: read_index, ..self.scan(&scan, scan_bytes_left)? })
+        if context.feature_level < EXACT_SCANS
+            && let Some(requested_index) = scan.at
+        {
+            // Releases before 0.1.4 never read before the compaction index, but still report the requested index. All
+            // replicas must return the same result.
+            let compaction_index = self.history()?.kept();
+            let clamped_scan = Scan { at: Some(requested_index.max(compaction_index)), ..scan };
+            let page = self.scan(&clamped_scan, scan_bytes_left)?;
+            return Ok(Page { at: requested_index, ..page });
+        }
+        self.scan(&scan, scan_bytes_left)
     }
 
     fn condition_holds(&self, key: &[u8], test: &Test) -> bool {
@@ -130,22 +141,21 @@ impl KeyValue {
     fn check_operations(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
         let mut newly_attached_count = 0;
         let mut deleted_count = 0;
-        let is_attached_to_session = |key: &Bytes| {
-            let session = self.entry(key).and_then(|entry| entry.session);
-            session.is_some() && session == context.session
-        };
+
         for operation in operations {
             match operation {
+                // Sets an ephemeral key.
                 Operation::Put { key, is_held: true, .. } => {
-                    if context.session.is_none() {
-                        return Err(Refusal::NoSession);
-                    }
-                    if !is_attached_to_session(key) {
+                    let Some(session) = context.session else { return Err(Refusal::NoSession) };
+                    let is_already_attached =
+                        self.entry(key).is_some_and(|entry| entry.session == Some(session));
+                    if !is_already_attached {
                         newly_attached_count += 1;
                     }
                 }
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
+                    // One key beyond the limit is enough to refuse. The simulator can lower a limit with its `Knob`.
                     deleted_count += self.entries_in(range).take(DELETED_MAX + 1).count();
                     if deleted_count > Knob::DeletedKeys.or(DELETED_MAX) {
                         return Err(Refusal::TooManyKeys);
@@ -158,17 +168,16 @@ impl KeyValue {
                 Operation::Scan(_) => {}
             }
         }
-        if newly_attached_count == 0 {
-            return Ok(());
+        if newly_attached_count > 0
+            && let Some(session) = context.session
+        {
+            let attached_count =
+                self.transaction_state.as_ref().map_or(0, |state| state.ephemeral_keys_of(session).count());
+            if attached_count + newly_attached_count > Knob::SessionKeys.or(HELD_MAX) {
+                return Err(Refusal::SessionFull);
+            }
         }
-        let Some(session) = context.session else { return Ok(()) };
-        let attached_count =
-            self.transaction_state.as_ref().map_or(0, |state| state.ephemeral_keys_of(session).count());
-        if attached_count + newly_attached_count > Knob::SessionKeys.or(HELD_MAX) {
-            Err(Refusal::SessionFull)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// Sets a key outside of a transaction.
@@ -185,8 +194,8 @@ impl KeyValue {
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         let counts_key_versions = self.follows_system_keys_level();
-        // Below feature level `INDEXES`, every key has the index 0.
-        let index = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
+        let index = if context.feature_level >= INDEXES { context.index } else { UNRECORDED_INDEX };
+        // Stays `None` if the key is new.
         let mut old_value_bytes = None;
         let update_entry = |versioned: &mut VersionedEntry| {
             old_value_bytes = Some(versioned.entry.value.len());
@@ -203,7 +212,7 @@ impl KeyValue {
         self.entries.change_or_insert(key.into(), update_entry, new_entry);
         self.live_bytes += value.len();
         match old_value_bytes {
-            Some(length) => self.live_bytes -= length,
+            Some(old_value_bytes) => self.live_bytes -= old_value_bytes,
             None => self.live_bytes += key.len(),
         }
     }
@@ -212,6 +221,7 @@ impl KeyValue {
     pub(super) fn set_or_delete(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
         let counts_key_versions = self.follows_system_keys_level();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
+        // The caller has advanced `last_index` to the log entry that is being applied.
         let index = state.last_index;
         let existing = Key::lookup(&self.entries, &key);
         let created = existing.map_or(index, |versioned| versioned.entry.created);
@@ -228,6 +238,7 @@ impl KeyValue {
             None => self.entries.remove(&key[..]),
         };
         let old_entry = replaced.map(|versioned| versioned.entry);
+        // The size of the old and the new value, both of which the history keeps.
         let mut values_bytes = 0;
         if let Some(entry) = &old_entry {
             if let Some(session) = entry.session {
@@ -243,6 +254,7 @@ impl KeyValue {
             self.live_bytes += key.len() + entry.value.len();
             values_bytes += entry.value.len();
         }
+        // Deleting an absent key is not a change.
         if old_entry.is_some() || new_entry.is_some() {
             let change = Change { at: index, key, before: old_entry.clone(), after: new_entry };
             state.history.record(change, values_bytes);
@@ -260,18 +272,25 @@ impl KeyValue {
         self.entry(key)?.session
     }
 
-    /// Records the index of a command, and starts the history on the first call.
+    /// Records the index of the command that is being applied. The first call starts the history.
     pub(super) fn record_command_index(&mut self, index: LogIndex) {
-        let previous_index = LogIndex::new(index.value().saturating_sub(1));
-        if !self.has_history() && self.follows_system_keys_level() {
+        match &mut self.transaction_state {
+            Some(state) => state.last_index = index,
+            None => self.start_history(index),
+        }
+    }
+
+    /// Starts a history whose first command is the one at `first_index`.
+    fn start_history(&mut self, first_index: LogIndex) {
+        let previous_index = LogIndex::new(first_index.value().saturating_sub(1));
+        if self.follows_system_keys_level() {
             self.last_changes = Some(LastChanges::starting_after(previous_index));
         }
-        let initial_state = || TransactionState {
-            last_index: index,
+        self.transaction_state = Some(TransactionState {
+            last_index: first_index,
             history: History::begin(previous_index),
             ephemeral_keys: SharedMap::default(),
-        };
-        self.transaction_state.get_or_insert_with(initial_state).last_index = index;
+        });
     }
 
     /// Compacts the history. Must not be called during a transaction, which may still read it.
@@ -280,22 +299,27 @@ impl KeyValue {
     /// snapshot fit on a full disk.
     pub(super) fn trim_history(&mut self) {
         let Some(state) = &mut self.transaction_state else { return };
-        match &mut self.last_changes {
-            Some(last_changes) => {
-                let bytes_max = self.live_bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
-                self.oversized_command.save_and_trim(&mut state.history, bytes_max, |history| {
-                    history.trim_to(bytes_max, |change| last_changes.record(&change.key, change.at));
-                });
-            }
-            None => state.history.trim(),
-        }
+        let Some(last_changes) = &mut self.last_changes else {
+            // Below feature level `SYSTEM_KEYS`, the limits are fixed, and dropped changes are not summarized.
+            state.history.trim();
+            return;
+        };
+        let bytes_max = self.live_bytes.clamp(HISTORY_BYTES_MIN, CHANGE_BYTES_MAX);
+        self.oversized_command.save_and_trim(&mut state.history, bytes_max, |history| {
+            history.trim_to(bytes_max, |dropped| last_changes.record(&dropped.key, dropped.at));
+        });
     }
 
     /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
     pub(super) fn enter_system_keys_level(&mut self) {
-        if !self.follows_system_keys_level() {
-            let compacted_index = self.transaction_state.as_ref().map(|state| state.history.kept());
-            self.last_changes = Some(LastChanges::starting_after(compacted_index.unwrap_or_default()));
+        if self.follows_system_keys_level() {
+            return;
         }
+        // The changes that the history has already dropped cannot be summarized any more.
+        let compaction_index = match &self.transaction_state {
+            Some(state) => state.history.kept(),
+            None => UNRECORDED_INDEX,
+        };
+        self.last_changes = Some(LastChanges::starting_after(compaction_index));
     }
 }

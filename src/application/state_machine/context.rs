@@ -3,6 +3,8 @@
 use core::time::Duration;
 
 use crate::application::access::Principal;
+use crate::application::rules::FIRST_VERSION;
+use crate::base::features::FEATURE_LEVEL_FIRST;
 use crate::base::id::LogIndex;
 
 /// The log index, time, caller, session and version with which a command is applied. They are the same on every node.
@@ -13,7 +15,7 @@ pub struct Context {
     pub index: LogIndex,
     /// Cluster time, measured from the bootstrap of the cluster. It is monotonic, and pauses while there is no leader.
     pub time: Duration,
-    /// Session in which the client sent the command, or `None` if it used no session.
+    /// Session in which the client sent the command, if any. A session's ID is the log index at which it was opened.
     pub session: Option<LogIndex>,
     /// Feature level of the cluster. All nodes support the features of this level.
     pub feature_level: u16,
@@ -21,8 +23,10 @@ pub struct Context {
     ///
     /// It is always 1 if the state machine has no name.
     pub version: u16,
-    /// The authenticated sender of the command. It is `None` in calls that are not commands, and until the cluster has
-    /// reached feature level 5 ([`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL)).
+    /// The authenticated sender of the command.
+    ///
+    /// It is `None` in callbacks without a command, such as `session_ended`, and until the cluster has reached feature
+    /// level 5 ([`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL)).
     pub caller: Option<Principal>,
 }
 
@@ -32,8 +36,9 @@ impl Default for Context {
             index: LogIndex::default(),
             time: Duration::ZERO,
             session: None,
+            // Below every real level, so no feature is enabled.
             feature_level: 0,
-            version: 1,
+            version: FIRST_VERSION,
             caller: None,
         }
     }
@@ -46,13 +51,13 @@ impl Context {
         Context { index, feature_level, ..Context::default() }
     }
 
-    /// Creates the context of a call of which only the index is known. It assumes feature level 1.
+    /// Creates a context at the lowest feature level, for a caller such as `StateMachine::apply` that has only an index.
     pub(in crate::application) fn from_index(index: LogIndex) -> Context {
-        Context::new(index, 1)
+        Context::new(index, FEATURE_LEVEL_FIRST)
     }
 }
 
-/// The state and the time at which a query runs.
+/// The log index, time, version and caller with which a query is answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct QueryContext {
@@ -61,14 +66,16 @@ pub struct QueryContext {
     /// The node's estimate of the current cluster time. It is at least the time of the last applied command.
     ///
     /// The leader's estimate is exact, and that of a follower lags by up to three heartbeat intervals. Two queries may
-    /// therefore see times in the wrong order. Decide in
-    /// [`StateMachine::deadline_reached`](super::StateMachine::deadline_reached) what all nodes must agree on.
+    /// therefore see times in the wrong order. If all nodes must agree on a decision that depends on time, make it in
+    /// [`StateMachine::deadline_reached`](super::StateMachine::deadline_reached).
     pub time: Duration,
     /// Active version of the state machine.
     pub version: u16,
-    /// If the query has [waited](super::StateMachine::waits_for), the index up to which none of its keys has changed.
+    /// For a [long poll](super::StateMachine::waits_for), the index up to which no key that it waits for has changed.
+    ///
+    /// It is `None` if the query has not waited.
     pub seen: Option<LogIndex>,
-    /// The authenticated sender of the query. A node always sets it.
+    /// The authenticated sender of the query. It is `None` only in a context that no node has created, as in a test.
     pub caller: Option<Principal>,
 }
 
@@ -77,7 +84,7 @@ impl Default for QueryContext {
         QueryContext {
             index: LogIndex::default(),
             time: Duration::ZERO,
-            version: 1,
+            version: FIRST_VERSION,
             seen: None,
             caller: None,
         }

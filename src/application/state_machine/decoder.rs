@@ -1,4 +1,4 @@
-//! Decoding of snapshots on another thread.
+//! Decodes snapshots on another thread, to restore a state or to verify that a new snapshot is readable.
 
 use core::any::Any;
 
@@ -12,6 +12,7 @@ use super::restore_error::RestoreError;
 /// [`StateMachine::verifier`](super::StateMachine::verifier).
 pub struct Decoder(Box<DecodeFn>);
 
+/// Takes the state machine version of a snapshot and its bytes.
 type DecodeFn = dyn FnOnce(u16, &[u8]) -> Result<Decoded, RestoreError> + Send;
 
 impl Decoder {
@@ -19,7 +20,10 @@ impl Decoder {
     pub fn new<T: Send + 'static>(
         decode: impl FnOnce(u16, &[u8]) -> Result<T, RestoreError> + Send + 'static,
     ) -> Decoder {
-        Decoder(Box::new(|version, snapshot| Ok(Decoded(Box::new(decode(version, snapshot)?)))))
+        Decoder(Box::new(|version, snapshot| {
+            let state = decode(version, snapshot)?;
+            Ok(Decoded(Box::new(state)))
+        }))
     }
 
     /// Decodes a snapshot that was taken while `version` was active.
@@ -49,43 +53,49 @@ impl Decoded {
     }
 }
 
-/// What the verifier of a typed state has found out about a snapshot.
+/// What the verifier of a [`Replicated`](crate::Replicated) state reports about a snapshot.
+///
+/// Nodes need it to compare the hashes of their states, because equal states can have different encodings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Verified {
     pub(crate) encoding: Encoding,
-    /// Whether the state was restored from a snapshot of the same version in another encoding.
+    /// Whether the state is now saved as CBOR, but was restored from a snapshot in another encoding.
     pub(crate) is_converted: bool,
-    /// For a custom encoding, a hash of the value that ignores the order within collections.
+    /// A hash of the state that ignores the order within collections. `None` unless the encoding is custom.
     pub(crate) content_hash: Option<u64>,
 }
 
-/// The encodings that a binary can exchange for each other without a new version.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Encoding {
-    /// bincode, or the only encoding of a state machine that works on bytes.
-    #[default]
-    Standard,
-    Cbor,
-    /// That of an overridden `save`.
-    Custom,
-}
-
 impl Verified {
-    /// Returns the result of a verifier. That of a wrapper contains the result of the state machine inside it.
+    /// Extracts the report from the output of a verifier. Returns the default if the verifier makes no report.
     pub(crate) fn of(decoded: &Decoded) -> Verified {
-        match decoded.0.downcast_ref::<Decoded>() {
-            Some(inner) => Verified::of(inner),
-            None => decoded.0.downcast_ref().copied().unwrap_or_default(),
+        let Decoded(output) = decoded;
+        // The verifier of a wrapper such as `WithMap` returns the output of the inner state machine's verifier.
+        if let Some(inner) = output.downcast_ref::<Decoded>() {
+            return Verified::of(inner);
         }
+        output.downcast_ref::<Verified>().copied().unwrap_or_default()
     }
 }
 
-/// Hashes how often each byte value occurs. The encodings of two equal `HashMap`s differ only in their order, so they
-/// get the same hash.
+/// The encoding of a snapshot. A binary can switch to another one without a new version of the state machine.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum Encoding {
+    /// bincode for a `Replicated` state. Any other state machine has only its own encoding, which also counts as this.
+    #[default]
+    Standard,
+    Cbor,
+    /// The state overrides `Replicated::save` with an encoding of its own.
+    Custom,
+}
+
+/// Hashes how often each byte value occurs, so that the order of the bytes does not matter.
+///
+/// The encodings of two equal `HashMap`s differ only in the order of their entries, so they get the same hash.
 pub(crate) fn hash_of_histogram(bytes: &[u8]) -> u64 {
     let mut counts = [0_u64; 256];
     for byte in bytes {
         counts[usize::from(*byte)] += 1;
     }
-    xxh3_64(counts.map(u64::to_le_bytes).as_flattened())
+    let encoded_counts = counts.map(u64::to_le_bytes);
+    xxh3_64(encoded_counts.as_flattened())
 }

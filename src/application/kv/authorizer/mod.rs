@@ -1,7 +1,8 @@
 //! The permissions that the commands and queries of the key-value store need.
 //!
-//! A grant for keys does not reach the system keys, unless its own prefix is among them. Those of a lock or a consumer
-//! group need a grant for its name. A range must lie within one grant, so that no answer is silently incomplete.
+//! A grant for keys covers system keys only if the grant itself begins with [`SYSTEM_PREFIX`]. Otherwise, the keys of a
+//! lock or a consumer group need a grant for that lock or group. A range must lie within one grant, so that no answer
+//! is silently incomplete.
 
 use bytes::Bytes;
 
@@ -17,8 +18,9 @@ pub(super) fn authorizer() -> Authorizer {
 }
 
 fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
-    if let Some(transaction) = Transaction::decode(command) {
-        return check_transaction(permissions, &transaction.map_err(|_| malformed_request_denial())?);
+    if let Some(decoded) = Transaction::decode(command) {
+        let transaction = decoded.map_err(|_| malformed_request_denial())?;
+        return check_transaction(permissions, &transaction);
     }
     match codec::decode_borrowed(command).map_err(|_| malformed_request_denial())? {
         BorrowedCommand::Get { key } => check_key(permissions, Access::Read, key),
@@ -28,7 +30,7 @@ fn check_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), De
     }
 }
 
-/// Checks both branches, so that the verdict does not depend on the state.
+/// Checks the conditions and both branches, so that the result does not depend on the state.
 fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -> Result<(), Denial> {
     for (key, _) in &transaction.conditions {
         check_key(permissions, Access::Read, key)?;
@@ -44,7 +46,10 @@ fn check_transaction(permissions: &Permissions<'_>, transaction: &Transaction) -
 }
 
 fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
-    let Some(decoded) = Query::decode(query) else { return check_key(permissions, Access::Read, query) };
+    let Some(decoded) = Query::decode(query) else {
+        // Bytes that are not a `Query` are the key to read.
+        return check_key(permissions, Access::Read, query);
+    };
     let range = match decoded.map_err(|_| malformed_request_denial())? {
         Query::Scan(scan) => scan.range,
         Query::Count(range) | Query::Watch { range, .. } => range,
@@ -53,8 +58,11 @@ fn check_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial
             return Err(Denial::new("a restricted client may not list the keys of sessions"));
         }
     };
-    // Clients of all releases read the empty key to learn the current index.
-    if range == Range::key("") { Ok(()) } else { check_range(permissions, Access::Read, &range) }
+    // Every client may read the empty key, because clients of all releases do so to learn the current index.
+    if range == Range::key("") {
+        return Ok(());
+    }
+    check_range(permissions, Access::Read, &range)
 }
 
 fn check_key(permissions: &Permissions<'_>, access: Access, key: &[u8]) -> Result<(), Denial> {
@@ -77,52 +85,65 @@ fn check_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> 
     if *range == Range::all() {
         return Err(permissions.missing_permission(access, "all keys, so name a prefix"));
     }
-    // The range is denied. Prefer the simpler reason that even its first key is.
+    // The range is denied. If even its first key is, report that simpler reason.
     check_key(permissions, access, range.start())?;
-    Err(permissions
-        .missing_permission(access, format_args!("the whole range from key {}", quoted(range.start()))))
+    let target = format!("the whole range from key {}", quoted(range.start()));
+    Err(permissions.missing_permission(access, target))
 }
 
+/// Checks a range that starts at a system key. [`system`] describes the layout of these keys.
 fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> Result<(), Denial> {
     let is_within = |prefix: &str| range.is_within_prefix(prefix.as_bytes());
-    let mut prefixes = permissions.prefixes(access, Resource::Key);
-    if prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
+
+    // A grant for keys applies only if it names system keys explicitly.
+    let mut granted_prefixes = permissions.prefixes(access, Resource::Key);
+    if granted_prefixes.any(|prefix| prefix.starts_with(SYSTEM_PREFIX) && is_within(prefix)) {
         return Ok(());
     }
-    if range.is_single_key()
-        && permissions.names(access, Resource::Key).any(|granted_key| range.start() == granted_key)
-    {
+    let mut granted_keys = permissions.names(access, Resource::Key);
+    if range.is_single_key() && granted_keys.any(|granted_key| range.start() == granted_key) {
         return Ok(());
     }
+
+    // The keys in the wait queue of a lock, an election or another recipe need a `Resource::Lock` grant for its name.
     if let Some((lock_name, queue_prefix_length)) = system::queue_of(range.start())
         && range.is_within_prefix(&range.start()[..queue_prefix_length])
     {
         return permissions.require_name(access, Resource::Lock, lock_name);
     }
-    let is_within_granted_group =
-        |grant| system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups_prefix(kind, grant)));
+
+    // The keys of a consumer group need a grant for that group.
+    for grant in permissions.matching_grants(access, Resource::Group) {
+        if system::GROUP_KINDS.iter().any(|kind| is_within(&system::groups_prefix(kind, grant))) {
+            return Ok(());
+        }
+    }
+
+    // The holder of a lock stores a description of its session. So a client with a grant for any lock may read all
+    // descriptions, and write that of its own session.
     let is_accessible_description = match access {
         Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
         Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),
     };
-    // The holders of locks describe their sessions, so a grant for any lock includes the descriptions.
     let has_lock_grant = permissions.matching_grants(access, Resource::Lock).next().is_some();
-    if permissions.matching_grants(access, Resource::Group).any(is_within_granted_group)
-        || (is_accessible_description && has_lock_grant)
-    {
+    if is_accessible_description && has_lock_grant {
         return Ok(());
     }
-    Err(match system::group_of(range.start()) {
-        Some(group) if !group.is_empty() => {
-            permissions.missing_permission(access, format_args!("group {}", quoted(group.as_bytes())))
-        }
-        Some(_) => permissions.missing_permission(access, "all groups"),
-        None => permissions
-            .missing_permission(access, format_args!("the system keys from {}", quoted(range.start()))),
-    })
+
+    Err(permissions.missing_permission(access, describe_system_range(range)))
 }
 
-/// Another version of the store might decode the request, so it is not passed on.
+/// Describes a range of system keys for a denial.
+fn describe_system_range(range: &Range) -> String {
+    match system::group_of(range.start()) {
+        // The range starts before the name of any group.
+        Some(group) if group.is_empty() => "all groups".to_owned(),
+        Some(group) => format!("group {}", quoted(group.as_bytes())),
+        None => format!("the system keys from {}", quoted(range.start())),
+    }
+}
+
+/// A request that does not decode is denied: a node of another release might decode it, and apply it unchecked.
 fn malformed_request_denial() -> Denial {
     Denial::new("the key-value store cannot decode the request, so it cannot check its permissions")
 }
