@@ -83,8 +83,8 @@ impl KeyValue {
     pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let restore_error = |error: codec::CodecError| RestoreError(error.to_string());
         if let Some(content) = snapshot.strip_prefix(&KEY_VERSIONS_FORMAT_PREFIX) {
-            let (keys, state, last_changes) = codec::decode_state(content).map_err(restore_error)?;
-            *self = KeyValue::from_parts(keys, state, Some(last_changes));
+            let (entries, state, last_changes) = codec::decode_state(content).map_err(restore_error)?;
+            *self = KeyValue::from_parts(entries, state, Some(last_changes));
         } else if let Some(content) = snapshot.strip_prefix(&HISTORY_FORMAT_PREFIX) {
             let (unversioned_entries, state): (SortedMap<Key, Entry>, TransactionState) =
                 codec::decode_state(content).map_err(restore_error)?;
