@@ -236,8 +236,8 @@ pub enum JoinRefusal {
 }
 
 /// Returns the ID of the token with this key.
-pub(crate) fn token_id(key: &PublicKey) -> String {
-    key[..TOKEN_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+pub(crate) fn token_id(token_key: &PublicKey) -> String {
+    token_key[..TOKEN_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns a token ID in a form that is safe to show. Text that is longer than a hexadecimal ID is hidden, because it may be a
@@ -263,8 +263,8 @@ impl JoiningNode {
     pub(crate) fn is_proved_by(&self, signature: &[u8]) -> bool {
         cfg_select! {
             feature = "quic-base" => {
-                let key = crypto::signature::UnparsedPublicKey::new(&crypto::signature::ED25519, self.token);
-                key.verify(&self.statement(), signature).is_ok()
+                let token_key = crypto::signature::UnparsedPublicKey::new(&crypto::signature::ED25519, self.token);
+                token_key.verify(&self.statement(), signature).is_ok()
             }
             _ => {
                 let _ = signature;
@@ -285,14 +285,14 @@ impl Enrollment {
     /// Returns whether a change would have an effect.
     pub(crate) fn would_have_effect(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
         match change {
-            Change::Create { key, .. } if self.tokens.contains_key(key) => Ok(false),
+            Change::Create { key: token_key, .. } if self.tokens.contains_key(token_key) => Ok(false),
             Change::Create { .. } if self.valid_token_expiries(now).count() >= TOKENS_OR_ADMISSIONS_MAX => {
                 Err(JoinRefusal::Full)
             }
             Change::Create { .. } | Change::Tick => Ok(true),
             Change::Revoke(id) => {
                 let mut matching_tokens =
-                    self.tokens.iter().filter(|(key, _)| token_id(key) == *id).peekable();
+                    self.tokens.iter().filter(|(token_key, _)| token_id(token_key) == *id).peekable();
                 if matching_tokens.peek().is_none() {
                     return Err(JoinRefusal::Unknown(displayable_id(id)));
                 }
@@ -318,12 +318,12 @@ impl Enrollment {
     }
 
     /// Checks that a token can admit another node.
-    pub(crate) fn check_token(&self, now: Duration, key: &PublicKey) -> Result<(), JoinRefusal> {
-        match self.tokens.get(key) {
-            None => Err(JoinRefusal::Unknown(token_id(key))),
-            Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(key))),
-            Some(token) if token.expires_at <= now => Err(JoinRefusal::Expired(token_id(key))),
-            Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(key))),
+    pub(crate) fn check_token(&self, now: Duration, token_key: &PublicKey) -> Result<(), JoinRefusal> {
+        match self.tokens.get(token_key) {
+            None => Err(JoinRefusal::Unknown(token_id(token_key))),
+            Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(token_key))),
+            Some(token) if token.expires_at <= now => Err(JoinRefusal::Expired(token_id(token_key))),
+            Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(token_key))),
             Some(_) if self.admissions.len() >= TOKENS_OR_ADMISSIONS_MAX => Err(JoinRefusal::Full),
             Some(_) => Ok(()),
         }
@@ -336,20 +336,22 @@ impl Enrollment {
             return;
         }
         match change.clone() {
-            Change::Create { key, authority, uses, lifetime } => {
+            Change::Create { key: token_key, authority, uses, lifetime } => {
                 let expires_at = now.saturating_add(lifetime);
                 let admitted = Vec::new();
                 self.tokens.insert(
-                    key,
+                    token_key,
                     JoinToken { authority, expires_at, uses_left: uses, admitted, is_revoked: false },
                 );
             }
             Change::Revoke(id) => {
-                for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
+                for (token_key, token) in
+                    self.tokens.iter_mut().filter(|(token_key, _)| token_id(token_key) == id)
+                {
                     token.is_revoked = true;
                     token.expires_at = now;
                     self.admissions.retain(|_, admission| {
-                        admission.joiner.token != *key || admission.certificate.is_some()
+                        admission.joiner.token != *token_key || admission.certificate.is_some()
                     });
                 }
             }
@@ -405,8 +407,8 @@ impl Enrollment {
     }
 
     pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
-        let status_of = |(key, token): (_, &JoinToken)| TokenStatus {
-            id: token_id(key),
+        let status_of = |(token_key, token): (_, &JoinToken)| TokenStatus {
+            id: token_id(token_key),
             seconds_left: token.expires_at.saturating_sub(now).as_secs(),
             uses_left: token.uses_left,
             admitted: token.admitted.clone(),
@@ -416,6 +418,6 @@ impl Enrollment {
 
     /// Returns the ID of each token, with the CA that it pins.
     pub(crate) fn authorities(&self) -> Vec<(String, AuthorityHash)> {
-        self.tokens.iter().map(|(key, token)| (token_id(key), token.authority)).collect()
+        self.tokens.iter().map(|(token_key, token)| (token_id(token_key), token.authority)).collect()
     }
 }

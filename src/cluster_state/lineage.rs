@@ -22,14 +22,14 @@ use crate::cluster_state::time::ClusterTime;
 use crate::raft::MEMBERS_MAX;
 
 /// Maximum number of generations in a [`Coexistence`]. The earliest one makes room for another.
-const GENERATIONS_MAX: usize = 64;
+const COEXISTING_GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
 /// A recovery makes the index and the term leap beyond any that the lost log can have, by at least this many seconds of
 /// growth. No log reaches that index without a recovery.
 pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
-const NODES_PER_SECOND: u64 = 10;
+const NODE_IDS_PER_SECOND_MAX: u64 = 10;
 /// Cluster time for which the survivor of a recovery dials the former members.
 const FORMER_MEMBER_DIAL_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
@@ -189,7 +189,7 @@ impl Coexistence {
     }
 
     pub(crate) fn record(&mut self, generation: Generation, members: impl IntoIterator<Item = NodeId>) {
-        if self.0.len() >= GENERATIONS_MAX && !self.0.contains_key(&generation) {
+        if self.0.len() >= COEXISTING_GENERATIONS_MAX && !self.0.contains_key(&generation) {
             self.0.pop_first();
         }
         self.0.entry(generation).or_default().extend(members);
@@ -201,10 +201,10 @@ impl GenerationInfo {
     ///
     /// An earlier recovery has left no record, but it shows in an index that has leapt.
     pub(super) fn starting_at(index: LogIndex) -> GenerationInfo {
-        let seconds = seconds_of_leap(index);
+        let recovery_seconds = recovery_seconds_from_index(index);
         GenerationInfo {
-            generation: Generation { seconds: seconds.unwrap_or_default(), nonce: 0 },
-            origin: if seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
+            generation: Generation { seconds: recovery_seconds.unwrap_or_default(), nonce: 0 },
+            origin: if recovery_seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
             forced_recovery: None,
         }
     }
@@ -212,8 +212,8 @@ impl GenerationInfo {
     /// Returns the generation of a log that continues at `index`.
     pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
         let latest_known_seconds = self.generation.max(succession.after).seconds;
-        let leap_seconds = seconds_of_leap(index).unwrap_or_default();
-        Generation { seconds: latest_known_seconds.saturating_add(1).max(leap_seconds), nonce }
+        let recovery_seconds = recovery_seconds_from_index(index).unwrap_or_default();
+        Generation { seconds: latest_known_seconds.saturating_add(1).max(recovery_seconds), nonce }
     }
 }
 
@@ -249,12 +249,12 @@ impl ForcedRecovery {
 
 impl Succession {
     /// Merges these options with those of a later `recover` or `restore` that ran before the node started.
-    pub(crate) fn followed_by(self, next: Succession) -> Succession {
+    pub(crate) fn followed_by(self, later: Succession) -> Succession {
         Succession {
-            origin: self.origin.max(next.origin),
-            new_id: next.new_id.or(self.new_id),
-            after: self.after.max(next.after),
-            members: [self.members, next.members].concat(),
+            origin: self.origin.max(later.origin),
+            new_id: later.new_id.or(self.new_id),
+            after: self.after.max(later.after),
+            members: [self.members, later.members].concat(),
         }
     }
 }
@@ -266,12 +266,12 @@ pub(crate) fn random_cluster_id(seed: Seed) -> ClusterId {
 
 /// Returns the highest node ID that a lost log may have assigned, if the log at `index` continues after a loss.
 pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
-    NodeId::new(seconds_of_leap(index)? * NODES_PER_SECOND)
+    NodeId::new(recovery_seconds_from_index(index)? * NODE_IDS_PER_SECOND_MAX)
 }
 
 /// Returns the time of the last recovery in seconds since 1970, as estimated from an index of the log. A recovery makes the index
 /// leap to at least its time multiplied by [`INDEXES_PER_SECOND`]. `None` if the index is too low to follow a recovery.
-fn seconds_of_leap(index: LogIndex) -> Option<u64> {
+fn recovery_seconds_from_index(index: LogIndex) -> Option<u64> {
     let seconds = index.value() / INDEXES_PER_SECOND;
     (seconds >= LEAP_SECONDS_MIN).then_some(seconds)
 }

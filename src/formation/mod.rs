@@ -92,7 +92,7 @@ pub const LISTENING_TIME: Duration = Duration::from_millis(2500);
 /// Kubernetes caches DNS records for 30 s.
 pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
 /// Lateness of a timer above which the process counts as paused.
-const LATENESS_MAX: Duration = Duration::from_millis(250);
+const TIMER_LATENESS_MAX: Duration = Duration::from_millis(250);
 /// Number of pauses that restart the wait. Further ones do not, so that a host that is always slow still bootstraps.
 const PAUSES_MAX: u8 = 8;
 /// Interval between two greetings to a peer.
@@ -370,7 +370,10 @@ impl Formation {
     /// DNS caches expire during a pause, too, so the wait for them does not restart.
     pub(crate) fn on_timer_lateness(&mut self, now: Instant, lateness: Duration) {
         let new_deadline = now + self.listening_time;
-        if self.watches_for_pauses() && lateness > LATENESS_MAX && new_deadline > self.listening_deadline {
+        if self.watches_for_pauses()
+            && lateness > TIMER_LATENESS_MAX
+            && new_deadline > self.listening_deadline
+        {
             self.pauses_left -= 1;
             self.listening_deadline = new_deadline;
         }
@@ -411,9 +414,9 @@ impl Formation {
         );
         if let Some(pending_state) = &self.pending_state {
             assert_ne!(pending_state, &FormationState::Fresh, "a pledge is never taken back");
-            let keeps_cluster_or_is_removed =
+            let has_no_cluster_or_is_being_removed =
                 self.state.cluster().is_none() || *pending_state == FormationState::Removed;
-            assert!(keeps_cluster_or_is_removed, "a node leaves its cluster only by being removed");
+            assert!(has_no_cluster_or_is_being_removed, "a node leaves its cluster only by being removed");
         }
     }
 
@@ -433,7 +436,7 @@ impl Formation {
                     // connection to the first. The leader rejects a joining node that has a member's ID and another
                     // disk.
                     let cluster = their_voters.clone();
-                    let token = self.random_token();
+                    let token = self.draw_disk_token();
                     self.persist(FormationState::Joining { cluster, token, repairs: false });
                 }
                 self.report_refusal(refusal);
@@ -467,11 +470,11 @@ impl Formation {
         }
         // An error in the list of peers prevents a bootstrap but not a join, so each arm decides whether to return it. For
         // example, the address of a lost member may now belong to the node that replaces it.
-        let configured_voters = self.initial_voters();
+        let configured_voters = self.configured_voters();
         match &self.state {
             FormationState::Damaged => {
                 let (_, cluster) = self.find_existing_cluster().ok_or(Refusal::Damaged)?;
-                Ok(Some(FormationState::Joining { cluster, token: self.random_token(), repairs: true }))
+                Ok(Some(FormationState::Joining { cluster, token: self.draw_disk_token(), repairs: true }))
             }
             FormationState::Fresh => {
                 if let Some((peer, cluster)) = self.find_existing_cluster() {
@@ -482,7 +485,7 @@ impl Formation {
                     }
                     return Ok(Some(FormationState::Joining {
                         cluster,
-                        token: self.random_token(),
+                        token: self.draw_disk_token(),
                         repairs: false,
                     }));
                 }
@@ -490,7 +493,7 @@ impl Formation {
                 if !self.may_pledge {
                     return Ok(None);
                 }
-                let do_all_agree = self.all_list_same_voters(&initial_voters)?;
+                let all_voters_agree = self.all_list_same_voters(&initial_voters)?;
                 if self.now < self.listening_deadline {
                     return match self.addressed_by {
                         Some(peer) => Err(Refusal::KnownAsMember { peer }),
@@ -504,19 +507,19 @@ impl Formation {
                         return Err(Refusal::NotAtItsAddress { address: self.address.clone() });
                     }
                 }
-                Ok(do_all_agree.then_some(FormationState::Pledged(initial_voters)))
+                Ok(all_voters_agree.then_some(FormationState::Pledged(initial_voters)))
             }
-            FormationState::Pledged(pledged) => {
+            FormationState::Pledged(pledged_voters) => {
                 if let Some(configured_voters) = configured_voters?
-                    && *pledged != configured_voters
+                    && *pledged_voters != configured_voters
                 {
                     return Err(Refusal::PledgedToOthers {
-                        pledged: pledged.clone(),
+                        pledged: pledged_voters.clone(),
                         found: configured_voters,
                     });
                 }
-                let may_form = self.all_pledged_same_voters(pledged)?;
-                Ok(may_form.then(|| FormationState::Formed(pledged.clone())))
+                let may_form = self.may_form_cluster(pledged_voters)?;
+                Ok(may_form.then(|| FormationState::Formed(pledged_voters.clone())))
             }
             FormationState::Formed(_)
             | FormationState::Joined { .. }
@@ -526,7 +529,7 @@ impl Formation {
     }
 
     /// Returns the voters according to the list of peers; `None` until all of them are identified.
-    fn initial_voters(&self) -> Result<Option<VoterSet>, Refusal> {
+    fn configured_voters(&self) -> Result<Option<VoterSet>, Refusal> {
         let mut address_by_node: SortedMap<NodeId, &PeerName> = SortedMap::new();
         for (address, node) in &self.identified_peers {
             if *node == self.id {
@@ -558,7 +561,7 @@ impl Formation {
     }
 
     /// Draws the token that identifies this disk. It is never 0, which is the initial voters' token.
-    fn random_token(&mut self) -> Token {
+    fn draw_disk_token(&mut self) -> Token {
         Token::new(self.token_rng.draw() | 1)
     }
 
@@ -593,7 +596,7 @@ impl Formation {
 
     /// Checks that all initial voters have pledged the same voters as this node, or that one of them has formed the
     /// cluster.
-    fn all_pledged_same_voters(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
+    fn may_form_cluster(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
         let mut pledged_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
             match &report.state {
@@ -645,7 +648,7 @@ impl Formation {
             return None;
         }
         // An invalid list of peers is reported as unknown. `next_state` raises the error.
-        self.initial_voters().ok().flatten()
+        self.configured_voters().ok().flatten()
     }
 
     /// Returns the message that tells a peer this node's state, and asks for the peer's.
@@ -700,16 +703,16 @@ impl Machine for Formation {
     fn handle(&mut self, now: Instant, input: Input) {
         self.set_time(now);
         match input {
-            Input::Identified { name, node } => {
+            Input::Identified { name: address, node } => {
                 if self.state.cluster().is_some() && node != self.id {
                     // The node at this address may have lost its disk, or belong to another cluster.
-                    self.send_greeting(name.clone());
+                    self.send_greeting(address.clone());
                 }
-                if self.proves_address() && name == self.address {
+                if self.proves_address() && address == self.address {
                     self.on_own_address_identified(node);
                 }
-                if self.peers.contains(&name) {
-                    self.identified_peers.insert(name, node);
+                if self.peers.contains(&address) {
+                    self.identified_peers.insert(address, node);
                     self.greeting_interval = GREETING_BACKOFF.min;
                     self.next_greeting_at = self.next_greeting_at.min(now);
                 }
@@ -750,7 +753,7 @@ impl Machine for Formation {
 
     fn handle_timeout(&mut self, now: Instant) {
         self.set_time(now);
-        if self.greeting_deadline().is_some_and(|at| at <= now) {
+        if self.greeting_deadline().is_some_and(|deadline| deadline <= now) {
             self.send_greetings();
         }
         if self.listening_deadline <= now {

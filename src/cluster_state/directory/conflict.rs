@@ -59,16 +59,16 @@ fn conflict_between(first: Member<'_>, second: Member<'_>) -> Option<AddressConf
             address: first.address.clone(),
         });
     }
-    let (local, remote) = match (first.address.is_local(), second.address.is_local()) {
+    let (loopback_member, remote_member) = match (first.address.is_local(), second.address.is_local()) {
         (true, false) => (first, second),
         (false, true) => (second, first),
         (true, true) | (false, false) => return None,
     };
     Some(AddressConflict::Local {
-        node: local.node,
-        address: local.address.clone(),
-        other: remote.node,
-        other_address: remote.address.clone(),
+        node: loopback_member.node,
+        address: loopback_member.address.clone(),
+        other: remote_member.node,
+        other_address: remote_member.address.clone(),
     })
 }
 
@@ -83,13 +83,13 @@ impl Directory {
     /// Returns up to eight address conflicts, at most one for each member.
     #[must_use]
     pub fn conflicts(&self) -> Vec<AddressConflict> {
-        let any_remote_member = self.members().find(|member| !member.address.is_local());
+        let remote_member = self.members().find(|member| !member.address.is_local());
         let mut by_address = SortedMap::new();
         let conflicts = self.members().filter_map(|member| {
             if let Some(same_address_member) = by_address.insert(member.address, member) {
                 return conflict_between(same_address_member, member);
             }
-            if member.address.is_local() { conflict_between(member, any_remote_member?) } else { None }
+            if member.address.is_local() { conflict_between(member, remote_member?) } else { None }
         });
         conflicts.take(REPORTED_CONFLICTS_MAX).collect()
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::effect::{Effect, context_of};
+use super::effect::{Effect, context_of_call};
 use super::version::{activate_version, version_of};
 use crate::application::state_machine::{Context, RulesInForce};
 use crate::cluster_state::session::{Applied, Call, ControlEntry, Sessions};
@@ -13,7 +13,7 @@ use crate::raft::Entry;
 pub(crate) struct DryRun {
     pub(super) sessions: Sessions,
     pub(super) rules: Option<RulesInForce>,
-    pub(super) level: u16,
+    pub(super) feature_level: u16,
 }
 
 impl DryRun {
@@ -27,9 +27,9 @@ impl DryRun {
         entry: &Entry,
         mut perform: impl FnMut(&Context, Effect<'_>) -> Bytes,
     ) -> bool {
-        let Some(content) = entry.command() else { return true };
+        let Some(entry_bytes) = entry.command() else { return true };
         let rules = &mut self.rules;
-        let level = self.level;
+        let feature_level = self.feature_level;
         let mut ends_dry_run = false;
         let version_before = version_of(rules.as_ref());
         let on_call = |time, call: Call<'_>| {
@@ -41,7 +41,8 @@ impl DryRun {
             if !activate_version(rules, call) {
                 return Bytes::new();
             }
-            let context = context_of(call, entry.at.index, level, version_of(rules.as_ref()), time);
+            let context =
+                context_of_call(call, entry.at.index, feature_level, version_of(rules.as_ref()), time);
             match Effect::of(&context, call, version_before) {
                 Some(effect) => perform(&context, effect),
                 None => Bytes::new(),
@@ -49,7 +50,8 @@ impl DryRun {
         };
         // The metadata is not copied, so its commands are skipped.
         let apply_metadata = |_: &_| (Ok(Outcome::Same), Vec::new());
-        let applied = self.sessions.apply_with_callback(level, entry.at, content, on_call, apply_metadata);
+        let applied =
+            self.sessions.apply_with_callback(feature_level, entry.at, entry_bytes, on_call, apply_metadata);
         !ends_dry_run && !matches!(applied, Applied::Metadata(_))
     }
 }

@@ -57,14 +57,14 @@ impl<'a> Effect<'a> {
     }
 }
 
-pub(super) fn context_of(
+pub(super) fn context_of_call(
     call: Call<'_>,
     index: LogIndex,
-    level: u16,
-    version: u16,
+    feature_level: u16,
+    active_version: u16,
     time: ClusterTime,
 ) -> Context {
-    let mut context = context_at(index, level, version, time);
+    let mut context = context_without_session(index, feature_level, active_version, time);
     if let Call::Execute(session, caller, _) = call {
         context.session = session;
         context.caller = caller.copied();
@@ -73,9 +73,14 @@ pub(super) fn context_of(
 }
 
 /// Returns the context of an entry, without a session.
-pub(super) fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
-    let mut context = Context::new(index, level);
+pub(super) fn context_without_session(
+    index: LogIndex,
+    feature_level: u16,
+    active_version: u16,
+    time: ClusterTime,
+) -> Context {
+    let mut context = Context::new(index, feature_level);
     context.time = time.elapsed();
-    context.version = version;
+    context.version = active_version;
     context
 }

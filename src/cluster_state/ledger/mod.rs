@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::dry_run::DryRun;
 pub(crate) use self::effect::Effect;
-use self::effect::{context_at, context_of};
+use self::effect::{context_of_call, context_without_session};
 use self::version::{activate_version, version_of};
 use crate::application::access::Policy;
 use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
@@ -39,7 +39,8 @@ use crate::cluster_state::lineage::{
     Coexistence, ForcedRecovery, GenerationInfo, Lineage, Succession, highest_id_of_lost_log,
 };
 use crate::cluster_state::session::{
-    Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only, time_of_cluster_entry,
+    Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only,
+    time_of_directory_or_metadata_entry,
 };
 use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
 use crate::raft::{Change, Entry, Position, Step};
@@ -192,10 +193,11 @@ impl ClusterState {
 
     /// Returns whether an entry certainly has no effect on the state machine: it has no command for it, and expires no session.
     pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
-        let Some(content) = entry.command() else { return true };
-        let expires_no_session =
-            |time: ClusterTime| self.next_expiry().is_none_or(|expires| expires > time.max(self.time()));
-        time_of_cluster_entry(content).is_some_and(expires_no_session)
+        let Some(entry_bytes) = entry.command() else { return true };
+        let expires_no_session = |time: ClusterTime| {
+            self.next_expiry().is_none_or(|expires_at| expires_at > time.max(self.time()))
+        };
+        time_of_directory_or_metadata_entry(entry_bytes).is_some_and(expires_no_session)
     }
 
     /// Applies the entry at `at`, and passes each resulting call of the state machine to `on_call`.
@@ -237,7 +239,7 @@ impl ClusterState {
                 // `apply_metadata` borrows the metadata until the entry is applied.
                 replication_factor_change = Some(*change);
             }
-            on_call(context_of(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
+            on_call(context_of_call(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
         };
         let applied =
             self.sessions.apply_with_callback(feature_level, at, entry, handle_call, apply_metadata);
@@ -285,15 +287,15 @@ impl ClusterState {
         if self.id.is_some() && succession.new_id.is_some() {
             self.id = succession.new_id;
         }
-        let Some(earlier_generation) = self.generation_info.take() else { return };
-        let generation = earlier_generation.next_generation(resume_index, succession, nonce);
+        let Some(previous_info) = self.generation_info.take() else { return };
+        let generation = previous_info.next_generation(resume_index, succession, nonce);
         let has_used_join_tokens = self.enrollment != Enrollment::default();
-        let did_assign_before_last_recovery = earlier_generation
+        let had_assigned_ids_before_last_recovery = previous_info
             .forced_recovery
             .as_ref()
             .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
-        let last_assigned = if has_used_join_tokens || did_assign_before_last_recovery {
+        let last_assigned = if has_used_join_tokens || had_assigned_ids_before_last_recovery {
             highest_id_of_lost_log(resume_index).max(self.enrollment.last)
         } else {
             None
@@ -301,7 +303,7 @@ impl ClusterState {
         let members = self.directory.iter().filter(|(node, _)| succession.members.contains(node));
         let former_members = members.map(|(node, listing)| (node, listing.address.clone())).collect();
         let mut forced_recovery = ForcedRecovery::new(
-            earlier_generation.forced_recovery,
+            previous_info.forced_recovery,
             survivor,
             self.time(),
             former_members,
@@ -335,15 +337,18 @@ impl ClusterState {
         self.directory.keep_only(survivor);
         self.metadata.keep_only(resume_index, survivor, address);
         let feature_level = self.metadata.feature_level();
-        let version = self.version();
+        let active_version = self.version();
         let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::SessionEnded(session) = call {
-                machine.session_ended(&context_at(resume_index, feature_level, version, time), session);
+                machine.session_ended(
+                    &context_without_session(resume_index, feature_level, active_version, time),
+                    session,
+                );
             }
             Bytes::new()
         };
         self.sessions.end_all(feature_level, on_session_end);
-        machine.recovered(&context_at(resume_index, feature_level, version, self.time()));
+        machine.recovered(&context_without_session(resume_index, feature_level, active_version, self.time()));
     }
 
     /// Advances the cluster time to at least `time`. [`keep_only`](Self::keep_only) must follow.
@@ -413,10 +418,10 @@ impl ClusterState {
     ///
     /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
-        let SnapshotParts { rules, cluster_state, machine_state } = split_snapshot(snapshot)?;
+        let SnapshotParts { rules, cluster_state_bytes, machine_state } = split_snapshot(snapshot)?;
         let ((session_table, directory, metadata), decoded_bytes) =
-            codec::decode_borrowed_prefix(cluster_state).map_err(undecodable)?;
-        let mut rest = &cluster_state[decoded_bytes..];
+            codec::decode_borrowed_prefix(cluster_state_bytes).map_err(undecodable)?;
+        let mut rest = &cluster_state_bytes[decoded_bytes..];
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
         let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let (generation_info, owner_exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
@@ -454,14 +459,14 @@ impl ClusterState {
     pub(crate) fn dry_run(&self) -> DryRun {
         let sessions = self.sessions.clone();
         let rules = self.rules.clone();
-        DryRun { sessions, rules, level: self.metadata.feature_level() }
+        DryRun { sessions, rules, feature_level: self.metadata.feature_level() }
     }
 }
 
 struct SnapshotParts<'a> {
     /// Active name and version of the state machine.
     rules: Option<RulesInForce>,
-    cluster_state: &'a [u8],
+    cluster_state_bytes: &'a [u8],
     /// Bytes of the state machine.
     machine_state: &'a [u8],
 }
@@ -474,10 +479,10 @@ fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     let length = to_usize(length & !HAS_RULES_BIT);
     let (encoded, machine_state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
-        return Ok(SnapshotParts { rules: None, cluster_state: encoded, machine_state });
+        return Ok(SnapshotParts { rules: None, cluster_state_bytes: encoded, machine_state });
     }
     let (rules, rules_bytes) = codec::decode_prefix(encoded).map_err(undecodable)?;
-    Ok(SnapshotParts { rules: Some(rules), cluster_state: &encoded[rules_bytes..], machine_state })
+    Ok(SnapshotParts { rules: Some(rules), cluster_state_bytes: &encoded[rules_bytes..], machine_state })
 }
 
 /// Decodes the next part of the cluster state, and advances `rest` past it. An absent part has its default value.
@@ -563,14 +568,14 @@ fn unsupported_level_refusal(
     metadata: &Metadata,
     directory: &Directory,
 ) -> Option<Refusal> {
-    let Command::SetFeatureLevel { to, .. } = command else { return None };
+    let Command::SetFeatureLevel { to: requested_level, .. } = command else { return None };
     // A suspended member may stay listed without a registration. Clients before 0.1.3 request level 3 for their first lease,
     // and would fail on this refusal.
-    if metadata.feature_level() >= SUSPENDED_IN_DIRECTORY.max(*to) {
+    if metadata.feature_level() >= SUSPENDED_IN_DIRECTORY.max(*requested_level) {
         return None;
     }
     let (node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;
-    Some(Refusal::NodeLacksFeatures { node, features: 0, level: *to })
+    Some(Refusal::NodeLacksFeatures { node, features: 0, level: *requested_level })
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ impl Sessions {
                 owner: self.owners.owner_or_claimant_of(*id).copied(),
                 lifetime: Duration::from_millis(session.lifetime_ms),
                 remaining: session.expires_at.elapsed().saturating_sub(now.elapsed()),
-                is_ended: self.owners.is_ended(*id),
+                is_ended: self.owners.is_ended_by_operator(*id),
             });
         let rows = rows.filter(|row| match selector {
             SessionSelector::Of(owner) => row.owner == Some(owner),
@@ -86,7 +86,7 @@ impl Sessions {
     pub(super) fn terminate(&mut self, termination: &Termination) {
         for id in &termination.sessions {
             let Some(session) = self.open.get_mut(id).map(Arc::make_mut) else { continue };
-            self.owners.end(*id);
+            self.owners.mark_ended_by_operator(*id);
             if termination.release == Release::UnsafeImmediate {
                 self.by_expiry.remove(&(session.expires_at, *id));
                 session.expires_at = session.expires_at.min(self.time);

@@ -26,9 +26,9 @@ impl CallerInfo {
     /// Splits an entry into its caller info and its record. If the caller info is damaged, the entry stays whole.
     pub(crate) fn split(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
         if let Some(rest) = entry.strip_prefix(&[CALLER_INFO_TAG])
-            && let Ok((caller_info, header_bytes)) = codec::decode_borrowed_prefix(rest)
+            && let Ok((caller_info, decoded_bytes)) = codec::decode_borrowed_prefix(rest)
         {
-            (Some(caller_info), &rest[header_bytes..])
+            (Some(caller_info), &rest[decoded_bytes..])
         } else {
             (None, entry)
         }
@@ -42,7 +42,7 @@ impl CallerInfo {
     /// Returns whether the caller may use a session. One that was opened before access control has no owner.
     ///
     /// Unrestricted callers without a name share their sessions, as all callers did before there were names.
-    pub(super) fn may_use(&self, owner: Option<&Principal>) -> bool {
+    pub(super) fn may_use_session_of(&self, owner: Option<&Principal>) -> bool {
         let Some(owner) = owner else { return !self.is_restricted };
         let are_both_unnamed = !owner.is_named() && !self.caller.is_named();
         *owner == self.caller || (!self.is_restricted && are_both_unnamed)

@@ -41,10 +41,12 @@ impl Lookahead {
         if let Some(termination) = Termination::in_entry(entry) {
             self.expiries.extend(termination.sessions.into_iter().map(|session| (session, None)));
         }
-        let Some((caller_info, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
+        let Some((caller_info, Record::Once(_, ticket, command))) = Record::decode_entry(entry) else {
+            return false;
+        };
         let is_denied =
             caller_info.is_some_and(|caller_info| !sessions.may_use_session(&caller_info, &ticket));
-        if is_denied || sessions.owners.is_ended(ticket.session) {
+        if is_denied || sessions.owners.is_ended_by_operator(ticket.session) {
             return false;
         }
         // The default time is before every expiry, so the session table alone decides until an entry renews the session.

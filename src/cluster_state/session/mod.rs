@@ -84,7 +84,7 @@ pub(crate) use self::lookahead::Lookahead;
 pub(crate) use self::owners::Owners;
 use self::record::Record;
 pub use self::record::{NO_RECORD, caller_in, command_in, reseal, seal_listing, time_in};
-pub(crate) use self::record::{seal_time, time_of_cluster_entry};
+pub(crate) use self::record::{seal_time, time_of_directory_or_metadata_entry};
 pub use self::table::{
     ANSWER_BYTES_MAX, ANSWERS_MAX, Applied, ENDED_AT_ONCE, LEASES_MAX, Ordered, SESSIONS_MAX, Sessions,
 };
@@ -152,7 +152,7 @@ impl Proposal {
 
     /// Returns the memory that [`Proposal::seal_into`] needs, in bytes. A change of the metadata may need more.
     pub(crate) fn sealed_bytes(&self) -> usize {
-        self.command().map_or(0, Bytes::len) + ENVELOPE_BYTES
+        self.command().map_or(0, Bytes::len) + ENTRY_OVERHEAD_BYTES
     }
 
     /// Works as [`Proposal::seal`], but uses the free memory of `buffer`, which has no content. Entries from one buffer
@@ -188,7 +188,7 @@ pub fn is_timer(entry: &[u8]) -> bool {
 }
 
 /// Length of an encoded entry without its command, in bytes, unless its caller has a long name.
-const ENVELOPE_BYTES: usize = 48;
+const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use crate::base::id::LogIndex;
 use crate::base::shared_map::SharedMap;
 
 /// Restricted clients leave one sixteenth of the session table free for unrestricted callers.
-const RESERVE_DIVISOR: usize = 16;
+const RESERVED_SLOTS_DIVISOR: usize = 16;
 
 /// What an entry may do with a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -88,39 +88,39 @@ impl Owners {
         self.session_count_by_owner.get(owner).copied().unwrap_or_default()
     }
 
-    pub(super) fn is_ended(&self, session: LogIndex) -> bool {
+    pub(super) fn is_ended_by_operator(&self, session: LogIndex) -> bool {
         self.exceptions.ended_by_operator.get(&session).is_some()
     }
 
-    pub(super) fn ended_count(&self) -> usize {
+    pub(super) fn ended_by_operator_count(&self) -> usize {
         self.exceptions.ended_by_operator.len()
     }
 
     /// Returns whether a restricted client has reached its quota: it has at least as many sessions as there are free slots outside
     /// the reserve.
     pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
-        let reserved_slots = capacity / RESERVE_DIVISOR;
+        let reserved_slots = capacity / RESERVED_SLOTS_DIVISOR;
         self.count(client) >= free_slots.saturating_sub(reserved_slots)
     }
 
     /// Decides what an entry may do with an open session, and records a new owner or claimant.
-    pub(super) fn admit(
+    pub(super) fn authorize(
         &mut self,
         session: LogIndex,
         caller_info: Option<&CallerInfo>,
         has_command: bool,
         feature_level: u16,
     ) -> Permission {
-        if self.is_ended(session) {
+        if self.is_ended_by_operator(session) {
             return Permission::Denied;
         }
         let Some(caller_info) = caller_info else { return Permission::Full };
         let owner = self.owner_of(session);
         if owner.is_some() || feature_level < SESSION_ADOPTION {
-            return if caller_info.may_use(owner) { Permission::Full } else { Permission::Denied };
+            return if caller_info.may_use_session_of(owner) { Permission::Full } else { Permission::Denied };
         }
         if !caller_info.is_restricted {
-            self.insert(session, caller_info.caller);
+            self.set_owner(session, caller_info.caller);
             return Permission::Full;
         }
         match self.exceptions.claimant_by_session.get(&session) {
@@ -135,13 +135,13 @@ impl Owners {
     }
 
     /// Gives a session its owner.
-    pub(super) fn insert(&mut self, session: LogIndex, owner: Principal) {
+    pub(super) fn set_owner(&mut self, session: LogIndex, owner: Principal) {
         self.owner_by_session.insert(session, owner);
         self.session_count_by_owner.change_or_insert(owner, |count| *count += 1, || 1);
     }
 
     /// Records that an operator has ended a session.
-    pub(super) fn end(&mut self, session: LogIndex) {
+    pub(super) fn mark_ended_by_operator(&mut self, session: LogIndex) {
         let was_ended = self.exceptions.ended_by_operator.insert(session, ()).is_some();
         if !was_ended {
             self.decrement_count(session);

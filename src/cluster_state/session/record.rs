@@ -38,9 +38,9 @@ pub(super) enum Record<'a> {
 
 impl Record<'_> {
     /// Decodes an entry.
-    pub(super) fn read(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
-        let (caller_info, record) = CallerInfo::split(entry);
-        Some((caller_info, codec::decode_borrowed(record).ok()?))
+    pub(super) fn decode_entry(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
+        let (caller_info, encoded_record) = CallerInfo::split(entry);
+        Some((caller_info, codec::decode_borrowed(encoded_record).ok()?))
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
 /// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
-    let (_, record) = Record::read(entry)?;
+    let (_, record) = Record::decode_entry(entry)?;
     Some(match record {
         Record::Command(time, _)
         | Record::Once(time, ..)
@@ -72,9 +72,9 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
 }
 
 /// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
-pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
+pub(crate) fn time_of_directory_or_metadata_entry(entry: &[u8]) -> Option<ClusterTime> {
     let (tag, rest) = entry.split_first()?;
-    if !CLUSTER_ENTRY_TAGS.contains(tag) {
+    if !DIRECTORY_AND_METADATA_TAGS.contains(tag) {
         return None;
     }
     let (time, _) = codec::decode_prefix(rest).ok()?;
@@ -82,12 +82,12 @@ pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
 }
 
 /// First bytes of [`Record::List`] and [`Record::Metadata`].
-const CLUSTER_ENTRY_TAGS: [u8; 2] = [3, 4];
+const DIRECTORY_AND_METADATA_TAGS: [u8; 2] = [3, 4];
 
 /// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]
 pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
-    let (_, record) = Record::read(entry)?;
+    let (_, record) = Record::decode_entry(entry)?;
     match record {
         Record::Command(_, command) => Some((None, command)),
         Record::Once(_, ticket, command) => Some((Some(ticket), command)),
@@ -103,15 +103,15 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 #[must_use]
 pub fn caller_in(entry: &[u8]) -> Option<Principal> {
     let (caller_info, _) = CallerInfo::split(entry);
-    caller_info.map(|info| info.caller)
+    caller_info.map(|caller_info| caller_info.caller)
 }
 
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
 /// the bytes are not an entry.
 #[must_use]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
-    let (_, record) = CallerInfo::split(entry);
-    let rewritten = match codec::decode_borrowed(record).ok()? {
+    let (_, encoded_record) = CallerInfo::split(entry);
+    let rewritten = match codec::decode_borrowed(encoded_record).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
         Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
         Record::Open(..)
@@ -122,7 +122,7 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
             return Some(Bytes::copy_from_slice(entry));
         }
     };
-    let encoded_caller_info = &entry[..entry.len() - record.len()];
+    let encoded_caller_info = &entry[..entry.len() - encoded_record.len()];
     Some([encoded_caller_info, &rewritten].concat().into())
 }
 
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_found_by_its_first_byte() {
+    fn control_entry_is_recognized_by_its_first_byte() {
         let control = ControlEntry::Mark { with_state: true };
         let sealed = control.clone().seal(ClusterTime::default());
         assert_eq!(sealed[0], CONTROL_TAG);

@@ -170,12 +170,12 @@ impl Sessions {
 
     /// Returns whether a caller may use a session.
     pub(super) fn may_use_session(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
-        caller_info.may_use(self.owners.owner_of(ticket.session))
+        caller_info.may_use_session_of(self.owners.owner_of(ticket.session))
     }
 
     /// Returns whether a session is known to belong to another caller.
     pub(crate) fn is_foreign(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
-        self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use(Some(owner)))
+        self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use_session_of(Some(owner)))
     }
 
     /// Returns whether a session is open, and the log has not recorded its owner.
@@ -212,7 +212,7 @@ impl Sessions {
         mut on_call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
         apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        let Some((caller_info, record)) = Record::read(entry) else { return Applied::Malformed };
+        let Some((caller_info, record)) = Record::decode_entry(entry) else { return Applied::Malformed };
         let (Record::Command(time, _)
         | Record::Once(time, ..)
         | Record::Open(time, _)
@@ -220,7 +220,7 @@ impl Sessions {
         | Record::Metadata(time, _)
         | Record::Time(time)
         | Record::Control(time, _)) = record;
-        self.advance_time(time, feature_level, &mut on_call);
+        self.advance_and_expire(time, feature_level, &mut on_call);
         let now = self.time;
         let caller = caller_info.as_ref().map(|caller_info| &caller_info.caller);
         match record {
@@ -275,14 +275,14 @@ impl Sessions {
         let has_command = !command.is_empty();
         // The owner is checked here as well, because the leader may have appended the entry before it applied the opening of the
         // session.
-        let permission = self.owners.admit(ticket.session, caller_info, has_command, feature_level);
+        let permission = self.owners.authorize(ticket.session, caller_info, has_command, feature_level);
         match permission {
             Permission::Denied => return Applied::Expired,
             Permission::RenewOnly if ticket.number == Ticket::END => return Applied::Expired,
             Permission::Claim => {
                 // The claimant must not read the responses that were cached for other callers.
-                if let Some((last_number, _)) = session.answers.last_key_value() {
-                    session.discard_answers_below(last_number.saturating_add(1));
+                if let Some((highest_number, _)) = session.answers.last_key_value() {
+                    session.discard_answers_below(highest_number.saturating_add(1));
                 }
             }
             Permission::RenewOnly | Permission::Full => {}
@@ -326,12 +326,12 @@ impl Sessions {
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let capacity = Knob::Sessions.or(if feature_level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
-        let used_slots = self.open.len().saturating_sub(self.owners.ended_count());
+        let used_slots = self.open.len().saturating_sub(self.owners.ended_by_operator_count());
         let free_slots = capacity.saturating_sub(used_slots);
         if feature_level >= SESSION_QUOTAS
-            && let Some(info) = caller_info
-            && info.is_restricted
-            && self.owners.is_at_quota(&info.caller, free_slots, capacity)
+            && let Some(caller_info) = caller_info
+            && caller_info.is_restricted
+            && self.owners.is_at_quota(&caller_info.caller, free_slots, capacity)
         {
             return Applied::Expired;
         }
@@ -347,13 +347,13 @@ impl Sessions {
             Session { lifetime_ms, expires_at, oldest_number: 0, answers: SortedMap::new(), cached_bytes: 0 };
         self.open.insert(id, Arc::new(session));
         if let Some(caller_info) = caller_info {
-            self.owners.insert(id, caller_info.caller);
+            self.owners.set_owner(id, caller_info.caller);
         }
         Applied::Opened(id)
     }
 
     /// Advances the cluster time and removes expired sessions.
-    fn advance_time(
+    fn advance_and_expire(
         &mut self,
         time: ClusterTime,
         feature_level: u16,
@@ -432,9 +432,9 @@ impl Session {
         while self.answers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
             || (self.cached_bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
         {
-            let (oldest_number, _) =
+            let (lowest_number, _) =
                 self.answers.first_key_value().expect("a session above a limit has an answer");
-            self.discard_answers_below(oldest_number.saturating_add(1));
+            self.discard_answers_below(lowest_number.saturating_add(1));
         }
     }
 

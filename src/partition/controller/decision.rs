@@ -17,7 +17,7 @@ use crate::base::time::Instant;
 use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, NodeState};
 
 /// Maximum number of topics in an explanation.
-const TOPICS_MAX: usize = 20;
+const EXPLAINED_TOPICS_MAX: usize = 20;
 /// Number of heartbeat intervals without a heartbeat after which a node is reported as silent.
 const SILENT_AFTER_HEARTBEATS: u32 = 2;
 
@@ -44,7 +44,10 @@ impl Controller {
             // Only one process at a time can lock the disk, so the previous process is gone.
             let has_same_disk = claimant.process().token == record.token;
             let is_duplicate = !has_same_disk
-                && watch.registered_sender.as_ref().is_some_and(|sender| self.is_fresh(now, sender));
+                && watch
+                    .registered_sender
+                    .as_ref()
+                    .is_some_and(|sender| self.has_recent_heartbeat_from(now, sender));
             match record.state {
                 NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
                 NodeState::Fenced if observation.is_member => {
@@ -80,12 +83,14 @@ impl Controller {
         let claimant = watch.claimant.as_ref()?;
         // The member directory lists the token of the node's disk. A late heartbeat from another disk is ignored.
         let has_listed_disk = observation.token.is_none_or(|token| token == claimant.process().token);
-        let is_valid = self.is_fresh(now, claimant) && has_listed_disk && !claimant.heartbeat.is_leaving;
+        let is_valid = self.has_recent_heartbeat_from(now, claimant)
+            && has_listed_disk
+            && !claimant.heartbeat.is_leaving;
         is_valid.then_some(claimant)
     }
 
     /// Returns whether the last heartbeat of a process is younger than the fence delay.
-    fn is_fresh(&self, now: Instant, sender: &HeartbeatSender) -> bool {
+    fn has_recent_heartbeat_from(&self, now: Instant, sender: &HeartbeatSender) -> bool {
         now.saturating_since(sender.received_at) < self.settings.fence_delay
     }
 
@@ -97,7 +102,7 @@ impl Controller {
         swim_state: Option<Life>,
     ) -> Verdict {
         let Some(sender) = &watch.registered_sender else { return Verdict::Away };
-        if !self.is_fresh(now, sender) {
+        if !self.has_recent_heartbeat_from(now, sender) {
             return Verdict::Away;
         }
         // Heartbeats do not lift these two kinds of fencing.
@@ -128,15 +133,16 @@ impl Controller {
     ) -> Verdict {
         let fence_delay = self.settings.fence_delay;
         let silence_max = self.settings.silence_max;
-        let silence = self.silence(now, watch);
-        let is_leaving = watch.registered_sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
-        let is_stopping = record.state == NodeState::ShuttingDown;
-        let has_left = swim_state == Some(Life::Left);
-        if is_stopping {
-            let is_gone = has_left || silence >= fence_delay;
+        let silence = self.silent_for(now, watch);
+        let requests_shutdown =
+            watch.registered_sender.as_ref().is_some_and(|sender| sender.heartbeat.is_leaving);
+        let is_shutting_down = record.state == NodeState::ShuttingDown;
+        let has_left_swim = swim_state == Some(Life::Left);
+        if is_shutting_down {
+            let is_gone = has_left_swim || silence >= fence_delay;
             return if is_gone { Verdict::Fence(FenceReason::Left) } else { Verdict::Stopping };
         }
-        if is_leaving || has_left {
+        if requests_shutdown || has_left_swim {
             // Begin its graceful shutdown, which moves its leaderships away.
             return Verdict::Relieve;
         }
@@ -153,13 +159,12 @@ impl Controller {
             // metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
-        let has_missed_heartbeat =
-            silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
-        if has_missed_heartbeat { Verdict::Silent(timeout - silence) } else { Verdict::Well }
+        let is_silent = silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
+        if is_silent { Verdict::Silent(timeout - silence) } else { Verdict::Well }
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
-    pub(super) fn silence(&self, now: Instant, watch: &Watch) -> Duration {
+    pub(super) fn silent_for(&self, now: Instant, watch: &Watch) -> Duration {
         let silent_since = watch
             .last_heartbeat()
             .map_or(self.observing_since, |received_at| received_at.max(self.observing_since));
@@ -169,12 +174,12 @@ impl Controller {
     /// Returns how long a fenced node must send heartbeats before it is unfenced.
     pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
         let settings = &self.settings;
-        let flap_count = watch.flaps_now(now, settings.calm);
-        if flap_count == 0 && record.reason == FenceReason::New {
+        let recent_fencing_count = watch.flaps_now(now, settings.calm);
+        if recent_fencing_count == 0 && record.reason == FenceReason::New {
             return Duration::ZERO;
         }
         Backoff::new(settings.unfence_hold, settings.unfence_hold_max)
-            .after_retries(flap_count.saturating_sub(1))
+            .after_retries(recent_fencing_count.saturating_sub(1))
     }
 
     /// Explains the decision about a node.
@@ -184,28 +189,28 @@ impl Controller {
         now: Instant,
         node: NodeId,
         metadata: &Metadata,
-        observation: &dyn Fn(NodeId) -> NodeObservation,
+        observe: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Explanation {
         let empty_watch = Watch::default();
         let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let record = metadata.node(node);
-        let observed = observation(node);
+        let observation = observe(node);
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
         let mut topics: Vec<TopicId> = metadata.partitions_of(node).map(|id| id.topic).collect();
         topics.dedup();
-        topics.truncate(TOPICS_MAX);
+        topics.truncate(EXPLAINED_TOPICS_MAX);
         Explanation {
             node,
             record: record.cloned(),
-            verdict: self.verdict(now, node, metadata, observed),
-            is_member: observed.is_member,
+            verdict: self.verdict(now, node, metadata, observation),
+            is_member: observation.is_member,
             heard: watch.last_heartbeat().map(|received_at| now.saturating_since(received_at)),
-            hint: observed.hint,
+            hint: observation.hint,
             fenced_for: watch.fenced_for(now),
             flaps: watch.flaps_now(now, self.settings.calm),
             hold: record.map_or(Duration::ZERO, |record| self.unfence_hold_for(now, record, watch)),
             replace_after: self.settings.replace_after,
-            is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observation),
+            is_given_up: record.is_some() && self.should_evacuate(now, node, metadata, observe),
             is_braking: self.is_braking,
             replicas: partitions().count(),
             in_sync: partitions().filter(|partition| partition.in_sync.contains(&node)).count(),

@@ -23,10 +23,10 @@ pub(crate) const QUERIED_MAX: usize = 1024;
 /// Share of a node's capacity that moves leave free for new records, as a divisor.
 const HEADROOM_DIVISOR: u64 = 10;
 /// Number of heartbeat intervals after which the size of a waiting partition is queried again.
-const REFRESH_HEARTBEATS: u32 = 10;
+const SIZE_REFRESH_HEARTBEATS: u32 = 10;
 
 /// Number of heartbeat intervals after which a reported size is discarded.
-const EXPIRY_HEARTBEATS: u32 = 30;
+const SIZE_EXPIRY_HEARTBEATS: u32 = 30;
 
 /// The controller's request for a [`DiskReport`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -169,7 +169,7 @@ impl Disks {
         let previous_copies = core::mem::take(&mut self.copies);
         for (id, partition) in reassigning {
             for node in partition.adding().filter(|node| !partition.in_sync.contains(node)) {
-                let has_source = partition.leader.is_some() && !self.is_damaged(*id);
+                let has_source = partition.leader.is_some() && !self.is_leader_log_damaged(*id);
                 let is_assumed_to_advance =
                     has_source && self.expects_no_report(node, metadata) && metadata.is_active(node);
                 let progress = match previous_copies.get(&(*id, node)) {
@@ -199,7 +199,7 @@ impl Disks {
             return;
         }
         self.leader_logs.retain(|_, leader_log| {
-            now < leader_log.reported_at + heartbeat_interval.saturating_mul(EXPIRY_HEARTBEATS)
+            now < leader_log.reported_at + heartbeat_interval.saturating_mul(SIZE_EXPIRY_HEARTBEATS)
         });
         self.nodes.retain(|node, _| metadata.is_active(*node));
         let mut queries = SortedMap::new();
@@ -214,7 +214,7 @@ impl Disks {
         }
         let is_stale = |id: &&PartitionId| {
             self.leader_logs.get(*id).is_none_or(|leader_log| {
-                leader_log.reported_at + heartbeat_interval.saturating_mul(REFRESH_HEARTBEATS) <= now
+                leader_log.reported_at + heartbeat_interval.saturating_mul(SIZE_REFRESH_HEARTBEATS) <= now
             })
         };
         let copying_partitions: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
@@ -237,13 +237,13 @@ impl Disks {
         self.responsive_nodes.clear();
     }
 
-    /// Makes [`is_alive`](Disks::is_alive) wait for the next report of each node.
+    /// Makes [`is_confirmed_alive`](Disks::is_confirmed_alive) wait for the next report of each node.
     pub(super) fn reset_liveness(&mut self) {
         self.responsive_nodes.clear();
     }
 
     /// Returns whether a node is known to run. One that has just crashed still counts as active and in sync.
-    pub(super) fn is_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
+    pub(super) fn is_confirmed_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
         self.responsive_nodes.contains(&node) || self.expects_no_report(node, metadata)
     }
 
@@ -262,10 +262,13 @@ impl Disks {
 
     /// Returns what is known to be in the way of a copy from `source` to `target`.
     pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
-        if self.is_damaged(id) {
+        if self.is_leader_log_damaged(id) {
             return Some(MoveObstacle::Damaged);
         }
-        if self.free_space(target).is_some_and(|free_space| free_space <= self.partition_bytes(id)) {
+        if self
+            .available_bytes(target)
+            .is_some_and(|available_bytes| available_bytes <= self.partition_bytes(id))
+        {
             return Some(MoveObstacle::NoRoom(target));
         }
         let backoff = self.backoffs.get(&(source, target))?;
@@ -274,9 +277,9 @@ impl Disks {
 
     /// Counts a partition against the free space of a node.
     pub(super) fn reserve(&mut self, id: PartitionId, target: NodeId) {
-        let size = self.partition_bytes(id);
+        let partition_bytes = self.partition_bytes(id);
         if let Some(disk) = self.nodes.get_mut(&target) {
-            disk.pending_bytes = disk.pending_bytes.saturating_add(size);
+            disk.pending_bytes = disk.pending_bytes.saturating_add(partition_bytes);
         }
     }
 
@@ -296,10 +299,10 @@ impl Disks {
     ///
     /// A target that is full gets a second attempt.
     pub(super) fn back_off(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
-        let is_first_failure =
+        let has_retry_left =
             self.backoffs.get(&(source, target)).is_none_or(|backoff| backoff.retry == Retry::Allowed);
         let retry =
-            if is_first_failure && self.would_fill(target) { Retry::Allowed } else { Retry::Forbidden };
+            if has_retry_left && self.is_overcommitted(target) { Retry::Allowed } else { Retry::Forbidden };
         self.backoffs.insert(
             (source, target),
             CopyBackoff { until, record_version: record_version(target, metadata), retry },
@@ -316,22 +319,22 @@ impl Disks {
     }
 
     pub(super) fn progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
-        let size = self.partition_bytes(id);
+        let partition_bytes = self.partition_bytes(id);
         let mut copied_bytes = 0_u64;
         let mut total_bytes = 0_u64;
         for node in partition.adding() {
             let replica_bytes = if partition.in_sync.contains(&node) {
-                size
+                partition_bytes
             } else {
-                self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(size))
+                self.copies.get(&(id, node)).map_or(0, |copy| copy.log.bytes.min(partition_bytes))
             };
             copied_bytes = copied_bytes.saturating_add(replica_bytes);
-            total_bytes = total_bytes.saturating_add(size);
+            total_bytes = total_bytes.saturating_add(partition_bytes);
         }
         MoveProgress::Copying { copied_bytes, total_bytes }
     }
 
-    pub(super) fn is_damaged(&self, id: PartitionId) -> bool {
+    pub(super) fn is_leader_log_damaged(&self, id: PartitionId) -> bool {
         self.leader_logs.get(&id).is_some_and(|leader_log| leader_log.log.is_damaged)
     }
 
@@ -340,7 +343,7 @@ impl Disks {
     }
 
     /// Returns whether the copies to a node would fill its disk, or it is full.
-    pub(super) fn would_fill(&self, node: NodeId) -> bool {
+    pub(super) fn is_overcommitted(&self, node: NodeId) -> bool {
         let Some(Disk { capacity: Some(capacity), pending_bytes, .. }) = self.nodes.get(&node) else {
             return false;
         };
@@ -348,7 +351,7 @@ impl Disks {
     }
 
     /// Returns the bytes that further copies may take on a node, or `None` if its capacity is unknown.
-    fn free_space(&self, node: NodeId) -> Option<u64> {
+    fn available_bytes(&self, node: NodeId) -> Option<u64> {
         let disk = self.nodes.get(&node)?;
         let Capacity { free_bytes, used_bytes } = disk.capacity?;
         let headroom = free_bytes.saturating_add(used_bytes) / HEADROOM_DIVISOR;
@@ -368,9 +371,9 @@ impl Disks {
         if !self.is_connected {
             return true;
         }
-        let is_old_release = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
-        let has_ignored_queries = self.nodes.get(&node).is_some_and(|disk| !disk.has_reported);
-        is_old_release && has_ignored_queries
+        let may_lack_disk_reports = metadata.node(node).is_some_and(|record| record.features < DISK_REPORTS);
+        let is_queried_without_report = self.nodes.get(&node).is_some_and(|disk| !disk.has_reported);
+        may_lack_disk_reports && is_queried_without_report
     }
 }
 

@@ -90,14 +90,15 @@ impl Controller {
     ) -> Vec<Command> {
         let mut commands = Vec::new();
         for (id, partition) in reassigning {
-            let is_damaged = self.disks.is_damaged(*id);
+            let is_damaged = self.disks.is_leader_log_damaged(*id);
             let mut timeout = self.settings.plan_patience;
             if is_damaged {
                 timeout = timeout.min(self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS));
             }
             let has_failed = |(node, advanced_at): &(NodeId, Instant)| {
                 let stalled_since = self.observing_since.max(*advanced_at);
-                self.disks.would_fill(*node) || stalled_since + timeout <= self.moves.metadata_current_at(now)
+                self.disks.is_overcommitted(*node)
+                    || stalled_since + timeout <= self.moves.metadata_current_at(now)
             };
             let Some((target, _)) = self.disks.copies_of(*id, partition).find(has_failed) else { continue };
             // If the whole reassignment cannot be canceled safely, only the failed copy is dropped from it.

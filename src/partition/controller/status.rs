@@ -109,7 +109,7 @@ fn status_of_start(
     let is_shrinking = target.len() < partition.in_sync.len();
     if let Some(obstacle) = new_replicas().find_map(obstacle) {
         Status::Blocked(obstacle)
-    } else if is_shrinking && !target.iter().all(|node| disks.is_alive(*node, metadata)) {
+    } else if is_shrinking && !target.iter().all(|node| disks.is_confirmed_alive(*node, metadata)) {
         Status::AwaitingReports
     } else if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
         Status::Ready(target)
