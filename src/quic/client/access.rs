@@ -12,7 +12,7 @@ use crate::client::ClientError;
 use crate::node::protocol::request::{AccessAnswer, AccessQuery, NodeRequest};
 use crate::node::{Rejection, Reply, Request};
 
-/// Maximum time to wait for one member.
+/// Timeout for a request to one member, or for a dial of it.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a request about the access policy failed.
@@ -40,7 +40,7 @@ impl Client {
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.call(Request::policy).await?;
         let Reply::Answer { .. } = reply else { return Err(ClientError::unexpected(&reply).into()) };
-        // A node of an earlier release answers with something else than a policy.
+        // A node of an earlier release does not know the request, so its answer does not decode as a policy.
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
     }
 
@@ -50,56 +50,63 @@ impl Client {
     ///
     /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
     pub async fn own_grants(&self) -> Result<Option<Vec<Grant>>, ClientError> {
-        let (_, answer) = self.query_access(AccessQuery::OwnGrants).await?;
+        let (_applied_index, answer) = self.query_access(AccessQuery::OwnGrants).await?;
         let AccessAnswer::OwnGrants(grants) = answer else { return Err(ClientError::unexpected(&answer)) };
         Ok(grants)
     }
 
-    /// Returns whether a member has had a request with this name or certificate since it started, or the name has a session.
+    /// Returns whether the cluster has seen `subject`, which is the name or certificate that a revocation would apply to.
     ///
-    /// Use it to detect a misspelt name. Members that are down have seen nothing.
+    /// That is the case if a running member has received a request from it since the member started, or if the name has a
+    /// session. Use this to detect a misspelt name.
     ///
     /// # Errors
     ///
-    /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on one before 0.1.4.
+    /// Fails if no node can be reached, and with [`ClientError::NotUpgraded`] if the answer depends on a node that
+    /// runs a release before 0.1.4.
     pub async fn has_seen(&self, subject: Revocation) -> Result<bool, ClientError> {
         let mut request_tasks = JoinSet::new();
         let members = self.members_of_any_node().await?.members;
-        for address in members.into_iter().filter_map(|member| member.address) {
+        for member in members {
+            let Some(address) = member.address else { continue };
             let client = self.with_timeout(MEMBER_TIMEOUT);
             let request = NodeRequest::Access(AccessQuery::HasSeen(subject));
             request_tasks.spawn(async move { client.request(&address, request.into()).await });
         }
-        // Returned if no member has seen the subject. It becomes an error if a member is too old to tell.
-        let mut result_if_unseen = Ok(false);
-        while let Some(joined) = request_tasks.join_next().await {
-            match joined {
-                Ok(Ok(Reply::Rejected(Rejection::Forbidden))) => return Err(Rejection::Forbidden.into()),
-                Ok(Ok(reply @ Reply::Answer { .. })) => match reply.node_answer() {
+        let mut has_outdated_member = false;
+        while let Some(join_result) = request_tasks.join_next().await {
+            // A member that is down has seen nothing.
+            let Ok(Ok(reply)) = join_result else { continue };
+            if matches!(reply, Reply::Rejected(Rejection::Forbidden)) {
+                return Err(Rejection::Forbidden.into());
+            }
+            if matches!(reply, Reply::Answer { .. }) {
+                match reply.node_answer() {
                     Some(AccessAnswer::HasSeen(true)) => return Ok(true),
                     Some(_) => {}
-                    None => result_if_unseen = Err(not_upgraded_error()),
-                },
-                // A member that is down has seen nothing.
-                Ok(_) | Err(_) => {}
+                    // The member's release does not know the query.
+                    None => has_outdated_member = true,
+                }
             }
         }
-        result_if_unseen
+        if has_outdated_member { Err(not_upgraded_error()) } else { Ok(false) }
     }
 
-    /// Returns the answer to a query, with the index that the node had applied.
+    /// Sends a query, and returns the applied index of the node that has answered, and its answer.
     pub(super) async fn query_access(
         &self,
         query: AccessQuery,
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied, .. } = reply else { return Err(ClientError::unexpected(&reply)) };
-        Ok((applied, reply.access_answer().ok_or_else(not_upgraded_error)?))
+        let answer = reply.access_answer().ok_or_else(not_upgraded_error)?;
+        Ok((applied, answer))
     }
 
     /// Restricts a client to these grants, which replace its earlier ones.
     ///
-    /// The grants of `client`, the name of certificates without one, also apply to all clients that have none of their own.
+    /// Certificates without a name have the default name `client`. The grants of that name are the *default grants*: they also
+    /// apply to every client that has no grants of its own.
     ///
     /// # Errors
     ///
@@ -109,16 +116,16 @@ impl Client {
         self.change_policy(Change::Restrict(client, grants)).await
     }
 
-    /// Adds grants to a restricted client. If it has none of its own, it starts with a copy of the grants of the name `client`.
+    /// Adds grants to a restricted client. If it has none of its own, it starts with a copy of the default grants.
     ///
     /// # Errors
     ///
-    /// Fails if the client has full access, below feature level 6, or like [`Client::restrict`].
+    /// Fails if the client has full access, if the cluster is below feature level 6, or like [`Client::restrict`].
     pub async fn grant(&self, client: Principal, grants: Vec<Grant>) -> Result<(), AccessError> {
         self.change_policy(Change::Grant(client, grants)).await
     }
 
-    /// Removes those grants of a restricted client that equal one of these. It does not narrow a wider grant.
+    /// Removes grants from a restricted client. Only exact matches are removed, so this does not narrow a wider grant.
     ///
     /// # Errors
     ///
@@ -127,7 +134,7 @@ impl Client {
         self.change_policy(Change::Withdraw(client, grants)).await
     }
 
-    /// Removes the grants of a client. It then has the grants of the name `client`, or else full access.
+    /// Removes the grants of a client. It then has the default grants, or full access if there are none.
     ///
     /// # Errors
     ///
@@ -149,21 +156,23 @@ impl Client {
         self.change_policy(Change::Revoke(revocation)).await
     }
 
-    /// Checks that no member presents a certificate, since cutting one off could cost the quorum. The log does not record
-    /// the certificates of members, so the leader cannot check this.
+    /// Checks that no member uses `certificate`, because disconnecting a member could cost the quorum.
+    ///
+    /// The Raft log does not record the certificates of members, so the leader cannot check this.
     async fn check_not_used_by_member(&self, certificate: CertificateId) -> Result<(), AccessError> {
         let Transport::Quic(connections) = &self.shared.transport else { return Ok(()) };
         for member in self.members_of_any_node().await?.members {
             let Some(address) = &member.address else { continue };
-            let member_certificate = timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await;
-            if member_certificate == Ok(Some(certificate)) {
+            if let Ok(member_certificate) = timeout(MEMBER_TIMEOUT, connections.certificate_at(address)).await
+                && member_certificate == Some(certificate)
+            {
                 return Err(PolicyError::Member(member.node).into());
             }
         }
         Ok(())
     }
 
-    /// Withdraws a revocation.
+    /// Undoes a revocation.
     ///
     /// # Errors
     ///
@@ -173,21 +182,24 @@ impl Client {
     }
 
     async fn change_policy(&self, change: Change) -> Result<(), AccessError> {
-        self.send_access_change(change.level(), Request::change_policy(change)).await
+        let required_feature_level = change.level();
+        self.send_access_change(required_feature_level, Request::change_policy(change)).await
     }
 
-    /// Sends a request that changes access. `required_level` is the feature level that it needs, for the error of an older node.
+    /// Sends a request that changes the policy or ends sessions.
+    ///
+    /// `required_feature_level` only goes into the error for a node that does not know the request.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     pub(super) async fn send_access_change(
         &self,
-        required_level: u16,
+        required_feature_level: u16,
         request: Request,
     ) -> Result<(), AccessError> {
         match self.call(|| request.clone()).await? {
             Reply::Done { .. } => Ok(()),
-            // An earlier release passes the request to its state machine.
+            // The answer is a policy error, unless a node of an earlier release has passed the request to its state machine.
             reply @ Reply::Answer { .. } => {
-                Err(reply.policy_error().unwrap_or(PolicyError::below(required_level)).into())
+                Err(reply.policy_error().unwrap_or(PolicyError::below(required_feature_level)).into())
             }
             other => Err(ClientError::unexpected(&other).into()),
         }

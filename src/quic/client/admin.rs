@@ -19,10 +19,11 @@ use crate::raft::{ChangeError, Step};
 
 /// Interval between two checks whether a change has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between two attempts to remove a node with the only copy of a partition. It is long, because each attempt is audited.
+/// Interval between two attempts to remove a node with the only copy of a partition. It is long, because each attempt
+/// appears in the audit log.
 const ONLY_COPY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The feature level that a refusal reports for a member that has not registered yet.
+/// The supported feature level (`features`) in a refusal about a member that has not registered its level yet.
 const LEVEL_UNREPORTED: u16 = 0;
 
 /// # Administration
@@ -39,13 +40,13 @@ impl Client {
     pub async fn members(&self) -> Result<Members, ClientError> {
         let deadline = Instant::now() + self.request_timeout();
         loop {
-            // Any node answers and names the leader. Only the leader knows the progress of the others.
+            // Any node answers and names the leader. Only the leader reports the match index of the members.
             let members = self.members_of_any_node().await?;
             let is_from_leader = members.members.iter().any(|member| member.matched.is_some());
             if is_from_leader || Instant::now() >= deadline {
                 return Ok(members);
             }
-            let leader = members.members.iter().find(|member| Some(member.node) == members.leader);
+            let leader = members.leader.and_then(|node| find_member(&members, node));
             self.prefer_node(leader.and_then(|leader| leader.address.clone()));
             sleep(POLL_INTERVAL).await;
         }
@@ -79,7 +80,8 @@ impl Client {
         becomes_voter: bool,
     ) -> Result<Members, ClientError> {
         let make_request = || Request::AddMember { node, address: address.clone(), votes: becomes_voter };
-        self.repeat_until_in_effect(make_request, &|members| find_member(members, node).is_some()).await
+        let is_in_effect = |members: &Members| find_member(members, node).is_some();
+        self.repeat_until_in_effect(make_request, &is_in_effect).await
     }
 
     /// Promotes, demotes and removes members in one change, and returns the new membership.
@@ -100,7 +102,7 @@ impl Client {
 
     /// Transfers Raft leadership to the voter `target`, or to the most up-to-date voter if that is `None`.
     ///
-    /// Returns the new leader, which is always known. Requires an operator certificate.
+    /// Returns the new leader, which is never `None`. Requires an operator certificate.
     ///
     /// # Errors
     ///
@@ -119,18 +121,22 @@ impl Client {
             Reply::HandedOver { leader } => leader,
             other => return Err(ClientError::unexpected(&other)),
         };
-        match (leader, target) {
-            (None, _) => Err(ClientError::Unknown(
+        let Some(leader) = leader else {
+            return Err(ClientError::Unknown(
                 "the leader has stepped down, and no node has taken over".to_owned(),
-            )),
-            (Some(leader), Some(target)) if leader != target => {
-                Err(ClientError::Unknown(format!("node {leader} leads instead of node {target}")))
-            }
-            (Some(_), _) => Ok(leader),
+            ));
+        };
+        if let Some(target) = target
+            && leader != target
+        {
+            return Err(ClientError::Unknown(format!("node {leader} leads instead of node {target}")));
         }
+        Ok(Some(leader))
     }
 
-    /// Repeats a request until the membership shows that it `is_in_effect`, and returns that membership.
+    /// Repeats a membership change until `is_in_effect` accepts the members, and returns them.
+    ///
+    /// All requests form one [operation](super::operation), which a shutdown waits for.
     async fn repeat_until_in_effect(
         &self,
         make_request: impl Fn() -> Request + Sync,
@@ -150,25 +156,16 @@ impl Client {
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
-            // `OnlyCopy` can be transient, because the leader mistakes a node that has just stopped for a running one.
-            let is_transient = matches!(
-                rejection,
-                Some(
-                    Rejection::Change(ChangeError::UnderWay)
-                        | Rejection::NotCaughtUp(_)
-                        | Rejection::OnlyCopy(_)
-                )
-            );
             let members_after = operation_client.members().await?;
             if is_in_effect(&members_after) {
                 return Ok(members_after);
             }
             match rejection {
-                Some(rejection) if !is_transient || Instant::now() >= deadline => {
+                Some(rejection) if !is_transient(&rejection) || Instant::now() >= deadline => {
                     return Err(rejection.into());
                 }
                 Some(Rejection::OnlyCopy(_)) => sleep(ONLY_COPY_RETRY_DELAY).await,
-                _ => sleep(POLL_INTERVAL).await,
+                Some(_) | None => sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -202,8 +199,7 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node does not support the level or has not reported its support in
     /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
     pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
-        let guessed_level = FEATURE_LEVEL_FIRST;
-        self.raise_level_from(guessed_level, level).await
+        self.raise_level_from(FEATURE_LEVEL_FIRST, level).await
     }
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
@@ -217,7 +213,7 @@ impl Client {
     ///
     /// While a node has not registered, the cluster refuses a request to raise the level even if there is nothing to raise.
     async fn has_feature_level(&self, level: u16) -> bool {
-        self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
+        self.metadata().await.is_ok_and(|(_index, metadata)| metadata.feature_level() >= level)
     }
 
     /// Raises the level with a compare-and-set. `expected_level` is a guess, which a refusal corrects.
@@ -228,8 +224,9 @@ impl Client {
         let mut unknown_outcome_error = None;
         loop {
             let command = Box::new(Command::SetFeatureLevel { from: expected_level, to: target_level });
-            let request = || Request::Propose(Proposal::Metadata(command.clone()));
-            let refusal = match self.call(request).await {
+            let make_request = || Request::Propose(Proposal::Metadata(command.clone()));
+            let refusal = match self.call(make_request).await {
+                // The command is committed, and the metadata state machine has applied or refused it.
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
                     Ok(_) => return Ok(()),
                     Err(refusal) => refusal,
@@ -259,14 +256,16 @@ impl Client {
                 {
                     return Err(cannot_raise_error(&reason));
                 }
+                // After an unknown outcome, the error must not claim that nothing has changed.
                 Err(error) => return Err(unknown_outcome_error.unwrap_or(error)),
             };
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= target_level => return Ok(()),
                 // The guess was wrong, so retry from the actual level.
                 MetadataRefusal::FeatureLevel { current } if current != expected_level => {
-                    expected_level = current
+                    expected_level = current;
                 }
+                // A member has not registered yet, as with `Rejection::Unregistered` above.
                 MetadataRefusal::NodeLacksFeatures { features: LEVEL_UNREPORTED, .. }
                     if self.has_feature_level(target_level).await =>
                 {
@@ -281,6 +280,15 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns whether a rejected membership change may succeed if it is retried.
+fn is_transient(rejection: &Rejection) -> bool {
+    // The leader can report `OnlyCopy` because it mistakes a node that has just stopped for a running one.
+    matches!(
+        rejection,
+        Rejection::Change(ChangeError::UnderWay) | Rejection::NotCaughtUp(_) | Rejection::OnlyCopy(_)
+    )
 }
 
 fn cannot_raise_error(reason: &Rejection) -> ClientError {

@@ -22,23 +22,24 @@ use crate::storage::backup::online::log_copy::{Copier, LogCopy, Replicas, StepRe
 use crate::storage::backup::online::{self, Sink};
 use crate::storage::backup::{BackupFile, OnGap, OnlineBackupError, Report};
 
-/// Number of times that a backup to a file is begun if its source fails.
-const ATTEMPTS_MAX: usize = 3;
+/// Number of times that a backup to a file starts over after it was interrupted.
+const RETRIES_MAX: usize = 2;
+/// Number of chunks that can wait for the writer of the output.
+const QUEUED_CHUNKS_MAX: usize = 1;
 
 /// # Backups
 impl Client {
     /// Backs up the cluster to a new file, which gets its name only when it is complete and durable.
     ///
     /// The backup has every command and every record that was acknowledged before this call, unless the cluster has
-    /// deleted it since. It needs the certificate of a member or an operator, and a quorum. The client's timeout applies to each request,
-    /// and to the time for which a partition may be unavailable. See `docs/operate/backup.md`.
+    /// deleted it since. It needs the certificate of a member or an operator, and a quorum. The client's timeout applies to
+    /// each request, and to the time for which a partition may be unavailable. See `docs/operate/backup.md`.
     ///
     /// # Errors
     ///
     /// [`OnlineBackupError`] if the file exists or the backup fails. No file is left behind.
     pub async fn back_up_to_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
-        // The last attempt follows the loop.
-        for _ in 1..ATTEMPTS_MAX {
+        for _ in 0..RETRIES_MAX {
             match self.write_backup_file(path, on_gap).await {
                 Err(error @ OnlineBackupError::Interrupted { .. }) => {
                     tracing::warn!("starting over: {error}")
@@ -59,50 +60,59 @@ impl Client {
         output: &mut (impl AsyncWrite + Unpin),
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
-        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(1);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
         let write_output = async move {
-            while let Some(bytes) = chunk_receiver.recv().await {
-                let mut unwritten = &bytes[..];
-                while !unwritten.is_empty() {
-                    match poll_fn(|cx| Pin::new(&mut *output).poll_write(cx, unwritten)).await? {
-                        0 => return Err(io::ErrorKind::WriteZero.into()),
-                        written_bytes => unwritten = &unwritten[written_bytes..],
-                    }
-                }
+            while let Some(chunk) = chunk_receiver.recv().await {
+                write_all(output, &chunk).await?;
             }
             poll_fn(|cx| Pin::new(&mut *output).poll_flush(cx)).await
         };
-        let (report, write_result) =
-            tokio::join!(biased; self.unless_closed(self.copy_cluster(chunk_sender, on_gap)), write_output);
+        let (copy_result, write_result) =
+            tokio::join!(biased; self.copy_cluster(chunk_sender, on_gap), write_output);
+        // A write error comes first, because it also makes the copy fail.
         write_result?;
-        report?
+        copy_result
     }
 
     async fn write_backup_file(&self, path: &Path, on_gap: OnGap) -> Result<Report, OnlineBackupError> {
         let path = path.to_owned();
         let mut file =
             spawn_blocking(move || BackupFile::create(&path)).await.map_err(io::Error::other)??;
-        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(1);
+        let (chunk_sender, mut chunk_receiver) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
         let write_task = spawn_blocking(move || {
-            while let Some(bytes) = chunk_receiver.blocking_recv() {
-                file.write_all(&bytes)?;
+            while let Some(chunk) = chunk_receiver.blocking_recv() {
+                file.write_all(&chunk)?;
             }
             io::Result::Ok(file)
         });
-        let report = self.unless_closed(self.copy_cluster(chunk_sender, on_gap)).await;
+        let copy_result = self.copy_cluster(chunk_sender, on_gap).await;
+        // A write error comes first, because it also makes the copy fail.
         let file = write_task.await.map_err(io::Error::other)??;
-        let report = report??;
+        let report = copy_result?;
         spawn_blocking(|| file.finish()).await.map_err(io::Error::other)??;
         Ok(report)
     }
 
+    /// Sends the backup as chunks, unless the client is closed first. Dropping `chunk_sender` then ends the writer.
     async fn copy_cluster(
         &self,
         mut chunk_sender: mpsc::Sender<Vec<u8>>,
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
-        online::copy(self, &mut chunk_sender, on_gap).await
+        self.unless_closed(online::copy(self, &mut chunk_sender, on_gap)).await?
     }
+}
+
+/// Works like `AsyncWriteExt::write_all`, which would need tokio's feature `io-util`.
+async fn write_all(output: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let written_length = poll_fn(|cx| Pin::new(&mut *output).poll_write(cx, bytes)).await?;
+        if written_length == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        bytes = &bytes[written_length..];
+    }
+    Ok(())
 }
 
 impl Cluster for Client {
@@ -125,6 +135,7 @@ impl Cluster for Client {
         self.shared.nodes()
     }
 
+    /// Draws the key that identifies an export on a node.
     fn random_key(&self) -> u64 {
         self.random_stream("export").draw()
     }
@@ -157,8 +168,8 @@ impl Cluster for Client {
 
 impl Copier for Client {
     fn step(&self, log_copy: LogCopy, replicas: Replicas) -> BoxFuture<'_, io::Result<StepResult>> {
-        // The set cancels its task when it is dropped.
         let client = self.clone();
+        // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
         let mut task_set = JoinSet::new();
         task_set.spawn(async move { log_copy.into_step(&client, replicas).await });
         Box::pin(

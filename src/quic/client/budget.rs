@@ -1,8 +1,10 @@
-//! The memory for records that a manager has read, and the application has not taken yet.
+//! Limits the memory for records that the consumers of a `PartitionManager` have read, and the application has not taken yet.
 //!
-//! Each consumer or group member has a *share*, for all of its partitions. A share can grow only while it is smaller than the
-//! rest of the budget, like a queue of a switch with dynamic thresholds (Choudhury and Hahne, 1998). So a slow member leaves space for
-//! the others. One read of each share at a time may exceed that limit, which is its *overdraft*. So every share makes progress,
+//! Each consumer or group member has a *share* of the budget, for all of its partitions. A share can grow only while it is
+//! smaller than the free part of the budget, so a slow member leaves space for the others. Network switches divide their
+//! buffers in the same way (dynamic thresholds; Choudhury and Hahne, 1998).
+//!
+//! One read of each share at a time may exceed that limit: it holds the share's *overdraft*. So every share makes progress,
 //! and so does the read that has waited longest.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,15 +18,16 @@ use crate::base::primitives::{lock, saturating_u32, to_usize};
 
 /// Size of the budget in bytes.
 const BUDGET_BYTES: usize = 32 * 1024 * 1024;
-/// Smallest and largest size of a read in bytes. A single batch may exceed it.
+/// Lower bound for the size limit of a read, and for its expected size.
 const READ_BYTES_MIN: u32 = 16 * 1024;
+/// Upper bound for the size limit of a read. A single batch may be larger.
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
-/// Factor by which a share may exceed the rest of the budget for a read that has not been sent yet.
+/// Limit of a share, as a multiple of the free bytes of the budget, when it reserves space for a read that is not sent yet.
 const UNSENT_READ_FACTOR: usize = 1;
-/// Factor by which a share may exceed the rest of the budget for records that have arrived already.
+/// Limit of a share, as a multiple of the free bytes of the budget, when it needs space for records that have arrived.
 const ARRIVED_RECORDS_FACTOR: usize = 3;
 
-/// The memory of one manager.
+/// The memory budget of one `PartitionManager`.
 #[derive(Clone, Default)]
 pub(super) struct Budget {
     /// The bytes that all shares hold. This lock also guards the counters of the shares.
@@ -38,7 +41,7 @@ enum Overdraft {
     Forbidden,
 }
 
-/// The part of a manager's memory that one reader of any number of partitions uses.
+/// The part of a partition manager's memory budget that one consumer or group member uses for all of its partitions.
 #[derive(Clone)]
 pub struct MemoryShare(Arc<ShareState>);
 
@@ -50,8 +53,8 @@ struct ShareState {
     reserved_bytes: AtomicUsize,
     /// Whether a reservation holds the overdraft.
     is_overdrawn: AtomicBool,
-    /// A decaying maximum of the memory that recent reads have taken.
-    recent_read_bytes: AtomicUsize,
+    /// The expected size of a read: a decaying maximum of the memory that recent reads have used.
+    read_estimate_bytes: AtomicUsize,
     /// A fair lock, which serves as the FIFO queue of the reads that wait for space.
     wait_queue: tokio::sync::Mutex<()>,
     /// Wakes the first waiter when a reservation shrinks.
@@ -67,15 +70,16 @@ pub struct Reservation {
 }
 
 impl Budget {
+    /// Creates a share for a consumer or group member that reads this many partitions.
     pub(super) fn share(&self, partition_count: u32) -> MemoryShare {
-        let read_bytes_max =
-            (saturating_u32(BUDGET_BYTES) / partition_count.max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
+        let bytes_per_partition = saturating_u32(BUDGET_BYTES) / partition_count.max(1);
+        let read_bytes_max = bytes_per_partition.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         MemoryShare(Arc::new(ShareState {
             budget: self.clone(),
             read_bytes_max,
             reserved_bytes: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
-            recent_read_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
+            read_estimate_bytes: AtomicUsize::new(to_usize(READ_BYTES_MAX)),
             wait_queue: tokio::sync::Mutex::default(),
             space_freed: Notify::new(),
         }))
@@ -87,26 +91,27 @@ impl MemoryShare {
         self.0.read_bytes_max
     }
 
-    /// Returns the memory that a read is expected to take, for a partition without a read of its own to go by.
+    /// Returns the memory that a read is expected to use, for a partition whose last read gives no estimate.
     pub(super) fn expected_read_bytes(&self) -> usize {
-        self.0.recent_read_bytes.load(Relaxed).max(to_usize(READ_BYTES_MIN))
+        self.0.read_estimate_bytes.load(Relaxed).max(to_usize(READ_BYTES_MIN))
     }
 
-    /// Records the memory that a read has taken. The estimate decays by an eighth with each smaller read.
-    pub(super) fn update_read_estimate(&self, bytes: usize) {
-        let decayed_bytes = self.0.recent_read_bytes.load(Relaxed) / 8 * 7;
-        self.0.recent_read_bytes.store(bytes.max(decayed_bytes), Relaxed);
+    /// Updates the estimate with the memory that a read has used. It decays by an eighth with each smaller read.
+    pub(super) fn update_read_estimate(&self, read_bytes: usize) {
+        let estimate_bytes = &self.0.read_estimate_bytes;
+        let decayed_bytes = estimate_bytes.load(Relaxed) / 8 * 7;
+        estimate_bytes.store(read_bytes.max(decayed_bytes), Relaxed);
     }
 
     fn empty_reservation(&self) -> Reservation {
         Reservation { share: Arc::clone(&self.0), bytes: 0, holds_overdraft: false }
     }
 
-    /// Waits for space, behind the other reads of this share.
+    /// Waits for space, behind the other reads of this share. A reservation of 0 bytes does not wait.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = self.empty_reservation();
         if bytes > 0 {
-            let _queue_position = self.0.wait_queue.lock().await;
+            let _queue_guard = self.0.wait_queue.lock().await;
             while !reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Allowed) {
                 self.0.space_freed.notified().await;
             }
@@ -116,7 +121,7 @@ impl MemoryShare {
 
     /// Reserves space for reading ahead, unless the share is full or another read waits.
     pub(super) fn try_reserve_prefetch(&self, bytes: usize) -> Option<Reservation> {
-        let _queue_position = self.0.wait_queue.try_lock().ok()?;
+        let Ok(_queue_guard) = self.0.wait_queue.try_lock() else { return None };
         let mut reservation = self.empty_reservation();
         let is_reserved = reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Forbidden);
         is_reserved.then_some(reservation)
@@ -130,13 +135,13 @@ impl Reservation {
 
     /// Resizes the reservation for records that have arrived. Returns `false` if there is no space for them.
     pub(super) fn try_resize(&mut self, new_bytes: usize) -> bool {
-        // The overdraft belongs to the read that has waited longest.
+        // If other reads wait, the overdraft is left to the first of them.
         let has_waiters = self.share.wait_queue.try_lock().is_err();
         let overdraft = if has_waiters { Overdraft::Forbidden } else { Overdraft::Allowed };
         self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, overdraft)
     }
 
-    /// Resizes the reservation, and returns whether it has.
+    /// Resizes the reservation. Returns `false`, and changes nothing, if there is no space.
     ///
     /// The share may grow to `free_bytes_factor` times the free bytes of the budget. Beyond that, the reservation needs the overdraft.
     fn try_resize_within(
@@ -149,9 +154,9 @@ impl Reservation {
         let mut budget_used_bytes = lock(&share.budget.used_bytes);
         let new_used_bytes = *budget_used_bytes - self.bytes + new_bytes;
         let new_share_bytes = share.reserved_bytes.load(Relaxed) - self.bytes + new_bytes;
-        let fits =
-            new_bytes <= self.bytes || new_share_bytes <= free_bytes_factor * free_bytes(new_used_bytes);
-        if !fits && !self.holds_overdraft {
+        let is_growing = new_bytes > self.bytes;
+        let needs_overdraft = is_growing && new_share_bytes > free_bytes_factor * free_bytes(new_used_bytes);
+        if needs_overdraft && !self.holds_overdraft {
             if overdraft == Overdraft::Forbidden {
                 return false;
             }
@@ -182,9 +187,10 @@ impl Reservation {
     }
 }
 
-/// Returns the rest of the budget, whose size the simulator can override.
 fn free_bytes(used_bytes: usize) -> usize {
-    Knob::ReadAheadBytes.or(BUDGET_BYTES).saturating_sub(used_bytes)
+    // The simulator can lower the budget with this knob.
+    let budget_bytes = Knob::ReadAheadBytes.or(BUDGET_BYTES);
+    budget_bytes.saturating_sub(used_bytes)
 }
 
 impl Drop for Reservation {

@@ -45,12 +45,8 @@ impl Client {
         reloader.add(reloadable_endpoint);
         let connections =
             Connections::new(endpoint, Arc::downgrade(&environment.socket), credentials, reloader.clone());
-        Ok(Client::with_transport(
-            Transport::Quic(Box::new(connections)),
-            reloader,
-            config,
-            environment.entropy,
-        ))
+        let transport = Transport::Quic(Box::new(connections));
+        Ok(Client::with_transport(transport, reloader, config, environment.entropy))
     }
 
     /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
@@ -72,6 +68,8 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
+        let stream_index = 0;
+        let backoff_rng = seed.stream("client backoff", stream_index);
         let shared = Shared {
             local_node: OnceLock::new(),
             has_transactions_level: AtomicBool::new(false),
@@ -82,8 +80,9 @@ impl Client {
             reloader,
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
+            // The first discovery of the members is due at once.
             next_discovery_at_ns: AtomicU64::new(0),
-            rng: Mutex::new(seed.stream("client backoff", 0)),
+            rng: Mutex::new(backoff_rng),
             lifecycle: Lifecycle::default(),
         };
         let request_timeout = config.timeout.min(TIMEOUT_MAX);
@@ -111,9 +110,10 @@ impl Client {
         Client { request_timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
     }
 
-    /// Makes the client use only nodes that [continue](Lineage::continues) this lineage, on its new connections.
+    /// Makes the client's new connections accept only nodes of the cluster with this [`Lineage`], or of a later generation of it.
     ///
-    /// A client from a file that names a lineage does so already. It treats any other node like one that rejects its certificate.
+    /// The client treats any other node like one that rejects its certificate. You need not call this for a client whose
+    /// configuration file names a lineage.
     pub fn expect_lineage(&self, lineage: Lineage) {
         if let Transport::Quic(connections) = &self.shared.transport {
             lock(&connections.expectations).lineage = Some(lineage);
@@ -142,6 +142,7 @@ impl Client {
         let request_permits = Semaphore::new(LOCAL_REQUESTS_MAX);
         let local_node = LocalNode { address: address.clone(), handle, request_permits };
         if self.shared.local_node.set(local_node).is_ok() {
+            // The in-process node gets the first attempt of each query.
             self.shared.nodes().set_own(address);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! The client keeps one [connection](super::node_connection) to each node that it uses.
 //!
-//! A node that refuses the client's certificate is dialled once a second. Requests wait for that dial, and fail with
-//! the earlier refusal only if their timeout ends first. So a caller that retries at once does not spin.
+//! A node that refuses the client's certificate is dialled once a second. A request waits for the next dial, and fails with
+//! the last refusal only if it times out first. So a caller that retries at once does not spin.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, Weak};
@@ -19,7 +19,7 @@ use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::client::{ClientError, Failure, Nodes, reason_at};
-use crate::node::{Members, Rejection, Reply, Request};
+use crate::node::{MemberStatus, Members, Rejection, Reply, Request};
 use crate::quic::connection::closing::ClosedEndpoint;
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::trust::sender_of;
@@ -28,16 +28,16 @@ use crate::quic::{CertificateReloader, Credentials};
 
 /// Reason for the failure of an attempt of a closed client.
 pub(super) const CLOSED_REASON: &str = "the client was closed";
-/// Time for which a node's refusal of the certificate still counts, after the next dial of that node has become due.
+/// Time for which [`Connections::majority_refusal`] still counts a node's refusal, after the node's next dial has become due.
 const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
     /// `None` once closed, so that a client that outlives its node has no socket and no task.
     endpoint: Mutex<Option<Endpoint>>,
-    /// The endpoint's socket, which `close` passes on.
+    /// The endpoint's socket, which `close` returns with the endpoint.
     socket: Weak<dyn AsyncUdpSocket>,
-    /// The credentials with which the client was opened.
+    /// The credentials with which the client was opened. They are used once the endpoint is closed.
     initial_credentials: Credentials,
     reloader: CertificateReloader,
     /// Increases whenever the client's certificate is replaced.
@@ -45,8 +45,9 @@ pub(super) struct Connections {
     pub(super) cluster_name: ClusterName,
     /// What a dial knows about the cluster: its lineage, and the listening address of the node on this host.
     pub(super) expectations: Mutex<Expectations>,
+    /// The connection to each address, behind a lock that a dial holds.
     slots: Mutex<SortedMap<PeerName, Arc<ConnectionSlot>>>,
-    /// The last failed dial of each address that was not reached since. Unlike `slots`, it is readable during a dial.
+    /// The last dial of each address, if it has failed. This copy can be read while another dial holds the slot's lock.
     failed_dials: Arc<Mutex<SortedMap<PeerName, FailedDial>>>,
 }
 
@@ -75,12 +76,19 @@ impl Connections {
         lock(&self.endpoint).clone()
     }
 
+    /// Returns the identity with which the nodes authorize this client's requests.
     pub(super) fn sender(&self) -> Sender {
-        lock(&self.endpoint).as_ref().map_or_else(|| self.initial_credentials.sender(), Endpoint::sender)
+        match &*lock(&self.endpoint) {
+            Some(endpoint) => endpoint.sender(),
+            None => self.initial_credentials.sender(),
+        }
     }
 
     pub(super) fn credentials(&self) -> Credentials {
-        lock(&self.endpoint).as_ref().map_or_else(|| self.initial_credentials.clone(), Endpoint::credentials)
+        match &*lock(&self.endpoint) {
+            Some(endpoint) => endpoint.credentials(),
+            None => self.initial_credentials.clone(),
+        }
     }
 
     /// Makes the next request to an address open a new connection.
@@ -100,12 +108,12 @@ impl Connections {
     /// Sends a request on a stream, and waits for its reply.
     pub(super) async fn request(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
         let result = stream.request(request).await;
-        let is_refused = match &result {
+        let is_certificate_refused = match &result {
             Ok(Reply::Rejected(Rejection::Denied(reason))) => DenialKind::of(reason) == DenialKind::Revoked,
             Err(Failure::Refused(_)) => true,
             Ok(_) | Err(_) => false,
         };
-        if is_refused {
+        if is_certificate_refused {
             Box::pin(self.reload_refused_certificate(stream.certificate_generation())).await?;
         }
         result
@@ -115,10 +123,12 @@ impl Connections {
     ///
     /// If the certificate has been replaced, this fails with [`Failure::NotSent`], so that the request is retried with the new one.
     async fn reload_refused_certificate(&self, refused_generation: u64) -> Result<(), Failure> {
-        if self.certificate_generation.get() == refused_generation {
+        let has_refused_certificate = || self.certificate_generation.get() == refused_generation;
+        if has_refused_certificate() {
             self.reloader.refresh().await;
         }
-        if self.certificate_generation.get() == refused_generation {
+        // The reload may have found no new certificate.
+        if has_refused_certificate() {
             return Ok(());
         }
         Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))
@@ -126,35 +136,33 @@ impl Connections {
 
     /// Returns a stream for a request to this address, unless there is no connection by `connect_deadline`.
     ///
-    /// If the node has refused the client's certificate, this waits for the next dial until `deadline` instead.
+    /// If the node has refused the client's certificate, this waits for the next dial until `request_deadline` instead.
     pub(super) async fn stream_to(
         &self,
         address: &PeerName,
         connect_deadline: Instant,
-        deadline: Instant,
+        request_deadline: Instant,
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
-        match self.existing_stream(address, stream_kind) {
-            Some(request_stream) => Ok(request_stream),
-            // The box keeps the state of a dial out of the future of every request.
-            None => {
-                Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, deadline, stream_kind))
-                    .await
-            }
+        if let Some(request_stream) = self.existing_stream(address, stream_kind) {
+            return Ok(request_stream);
         }
+        // The box keeps the state of a dial out of the future of every request.
+        Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, request_deadline, stream_kind))
+            .await
     }
 
     async fn connect_or_wait_for_redial(
         &self,
         address: &PeerName,
         mut connect_deadline: Instant,
-        deadline: Instant,
+        request_deadline: Instant,
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.slots).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();
-        let not_connected_failure = |_| Failure::NotSent(self.not_connected_reason(address));
+        let not_connected_failure = |_elapsed| Failure::NotSent(self.not_connected_reason(address));
         let failed_dial =
             timeout_at(connect_deadline, slot.lock()).await.map_err(not_connected_failure)?.failed_dial();
         if let Some(failed_dial) = failed_dial
@@ -165,11 +173,13 @@ impl Connections {
             let certificate_replaced = self
                 .certificate_generation
                 .wait_for(|current_generation| (current_generation != generation).then_some(()));
-            let is_replaced = timeout_at(refusal.redial_at.min(deadline), certificate_replaced).await.is_ok();
-            if !is_replaced && refusal.redial_at >= deadline {
+            let wait_deadline = refusal.redial_at.min(request_deadline);
+            let is_replaced = timeout_at(wait_deadline, certificate_replaced).await.is_ok();
+            let has_timed_out = !is_replaced && request_deadline <= refusal.redial_at;
+            if has_timed_out {
                 return Err(refusal.error.into());
             }
-            connect_deadline = deadline;
+            connect_deadline = request_deadline;
         }
         let stream_result =
             timeout_at(connect_deadline, self.stream_or_dial(slot, address, requested_at, stream_kind))
@@ -181,7 +191,7 @@ impl Connections {
         stream_result
     }
 
-    /// Returns the denial if most of the `nodes` have just refused the client, whichever request has dialled them.
+    /// Returns an error if a majority of `nodes` has recently refused the client's certificate, in the dials of any request.
     pub(super) fn majority_refusal(&self, nodes: &Nodes) -> Option<ClientError> {
         let now = Instant::now();
         let generation = self.certificate_generation.get();
@@ -199,13 +209,14 @@ impl Connections {
                 refusal_reasons.insert(address.clone(), refusal.error.reason);
             }
         }
+        // The error names one of the refusals.
         let (address, reason) = refusal_reasons.first_key_value()?;
         let is_refused_by_majority =
             nodes.is_majority(|node_address| refusal_reasons.contains_key(node_address));
         is_refused_by_majority.then(|| ClientError::refused(&reason_at(address, reason)))
     }
 
-    /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
+    /// Returns an open stream to this address without waiting, or `None` if there is none or its slot is locked.
     pub(super) fn existing_stream(
         &self,
         address: &PeerName,
@@ -215,14 +226,14 @@ impl Connections {
         let node_connection = slots.get(address)?.try_lock().ok()?;
         let stream = match stream_kind {
             StreamKind::Requests => node_connection.main_stream.as_ref(),
-            // Each long poll picks the least loaded stream.
+            // A long poll takes the slow path, which picks the least loaded of several streams.
             StreamKind::LongPolls => None,
             StreamKind::Exchanges(direction) => node_connection.exchange_streams.get(&direction),
         };
         stream.filter(|stream| stream.is_open()).cloned()
     }
 
-    /// Stops using the connections to former members, and to the wrong node for a member's address.
+    /// Stops using the connections to former members, and those on which another node has answered at a member's address.
     ///
     /// Such a connection closes when its requests have been answered. The next request resolves the name again.
     pub(super) fn drop_stale_connections(&self, members: &Members) {
@@ -269,7 +280,7 @@ impl Connections {
         {
             return node_connection.stream_for(stream_kind, request_stream).await;
         }
-        // A caller that waited for another caller's failed dial does not repeat the dial.
+        // If a dial with the current certificate has failed while this caller waited, the caller shares its error.
         if let Some(failed_dial) = node_connection.failed_dial()
             && failed_dial.generation == self.certificate_generation.get()
             && failed_dial.ended_at > requested_at
@@ -284,25 +295,29 @@ impl Connections {
         };
         let failed_dials = Arc::clone(&self.failed_dials);
         let address = address.clone();
-        let update_failed_dials = move |node_connection: &NodeConnection| match node_connection.failed_dial()
-        {
-            Some(failed_dial) => lock(&failed_dials).insert(address.clone(), failed_dial),
-            None => lock(&failed_dials).remove(&address),
+        let update_failed_dials = move |node_connection: &NodeConnection| {
+            if let Some(failed_dial) = node_connection.failed_dial() {
+                lock(&failed_dials).insert(address.clone(), failed_dial);
+            } else {
+                lock(&failed_dials).remove(&address);
+            }
         };
+        // The node may have refused the connection since its last dial has succeeded.
         update_failed_dials(&node_connection);
         let dial_task = tokio::spawn(async move {
             let dial_result = dialer.dial(&mut node_connection).await;
             update_failed_dials(&node_connection);
             node_connection.stream_for(stream_kind, dial_result?).await
         });
-        dial_task.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
+        dial_task.await.map_err(|join_error| Failure::NotSent(join_error.to_string()))?
     }
 }
 
 /// Returns whether an address belongs to a member, and another node has answered at it.
 fn is_wrong_node(members: &Members, address: &PeerName, connected_node: NodeId) -> bool {
-    let members_at_address =
-        || members.members.iter().filter(|member| member.address.as_ref() == Some(address));
-    let is_member_address = members_at_address().next().is_some();
-    is_member_address && members_at_address().all(|member| member.node != connected_node)
+    let is_at_address = |member: &MemberStatus| member.address.as_ref() == Some(address);
+    let is_member_address = members.members.iter().any(is_at_address);
+    let is_expected_node =
+        members.members.iter().any(|member| member.node == connected_node && is_at_address(member));
+    is_member_address && !is_expected_node
 }

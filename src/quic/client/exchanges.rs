@@ -1,7 +1,10 @@
-//! Sends the requests of all producers and consumers of a manager, with one [`Channel`] for each node and direction.
+//! Batches the requests of all producers and consumers of a `PartitionManager`, for each node and direction (read or write).
 //!
-//! An *exchange* is one request to a node that batches the requests for several partitions. A [`Link`] drives the sans-IO channel
-//! that forms them. Below the feature level of exchanges, each request is sent alone.
+//! An *exchange* is one request to a node that carries the requests for several partitions. A sans-IO [`Channel`] forms the
+//! exchanges for one node and direction, and a [`Link`] is that channel with the task that drives it. Below the feature level of
+//! exchanges, each request is sent alone.
+//!
+//! The [`Outcome`] of a request is a pair: the ID of the cluster that has answered, if known, and the reply or failure.
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -27,7 +30,7 @@ use crate::partition::replicas::exchange::Addressed;
 /// Time after which a node that keeps its connection alive, but does not reply, counts as lost. No transfer takes that long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The channels of one manager.
+/// The links of one `PartitionManager`.
 pub(super) struct Exchanges {
     client: Client,
     /// The manager's runtime, on which the tasks run. A caller's runtime may end before the manager does.
@@ -35,7 +38,7 @@ pub(super) struct Exchanges {
     links: Mutex<SortedMap<(Direction, PeerName), RunningLink>>,
 }
 
-/// A channel with its task.
+/// A link, and the handle that stops its task.
 struct RunningLink {
     link: Arc<Link>,
     task: AbortHandle,
@@ -49,10 +52,10 @@ pub(super) struct Link {
 
 struct LinkState {
     channel: Channel,
-    /// The caller of each request in the channel, by the tag that the channel has given it.
+    /// The way back to the caller of each request in the channel, by the tag (an ID) that the channel has given the request.
     outcome_senders: SortedMap<u64, oneshot::Sender<Outcome>>,
-    /// Time at which the node has last sent records.
-    last_progress_at: Option<Instant>,
+    /// Time of the node's last complete reply with records.
+    last_records_at: Option<Instant>,
 }
 
 /// A request on its way, which resolves to its outcome. Dropping it withdraws the request.
@@ -82,21 +85,25 @@ impl Exchanges {
         let start_link = || {
             let channel = Channel::new(direction, self.client.random_stream("exchanges"));
             let state =
-                Mutex::new(LinkState { channel, outcome_senders: SortedMap::new(), last_progress_at: None });
+                Mutex::new(LinkState { channel, outcome_senders: SortedMap::new(), last_records_at: None });
             let link = Arc::new(Link { state, task_wakeup: Notify::new() });
-            let task = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
-            RunningLink { link, task: self.client.spawn(&self.runtime, task) }
+            let run_link = Arc::clone(&link).run(self.client.clone(), address.clone(), direction);
+            RunningLink { link, task: self.client.spawn(&self.runtime, run_link) }
         };
-        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start_link).link)
+        let running_link = links.entry((direction, address.clone())).or_insert_with(start_link);
+        Arc::clone(&running_link.link)
     }
 
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
     pub(super) fn last_progress_at(&self, address: &PeerName) -> Option<Instant> {
-        let last_reply_at = lock(&self.link(Direction::Read, address).state).last_progress_at;
-        last_reply_at.max(self.client.last_progress_at(address, StreamKind::Exchanges(Direction::Read)))
+        let last_reply_at = lock(&self.link(Direction::Read, address).state).last_records_at;
+        let last_chunk_at = self.client.last_progress_at(address, StreamKind::Exchanges(Direction::Read));
+        [last_reply_at, last_chunk_at].into_iter().flatten().max()
     }
 
     /// Sends a request to a node once: alone if it `is_standalone`, and otherwise in an exchange.
+    ///
+    /// `addressed_question` is the request with its partition and leader epoch. `payload` has the records of a produce request.
     pub(super) fn send(
         &self,
         address: &PeerName,
@@ -120,8 +127,8 @@ impl Exchanges {
             let task = self.runtime.spawn(async move {
                 let result = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
                 // Only the reply to an exchange names its cluster.
-                let cluster = None;
-                lock(&link.state).deliver(outcome_sender, (cluster, result));
+                let cluster_id = None;
+                lock(&link.state).deliver(outcome_sender, (cluster_id, result));
             });
             Delivery::Standalone(task.abort_handle())
         } else {
@@ -145,12 +152,13 @@ impl Drop for Exchanges {
 
 impl LinkState {
     fn deliver(&mut self, outcome_sender: oneshot::Sender<Outcome>, outcome: Outcome) {
-        let (_, result) = &outcome;
+        let (_cluster_id, result) = &outcome;
+        // `bulk` is the size of the reply's payload.
         let has_records = result.as_ref().is_ok_and(|reply| reply.bulk() > 0);
         if has_records {
-            self.last_progress_at = Some(Instant::now());
+            self.last_records_at = Some(Instant::now());
         }
-        // The caller may have given up.
+        // The caller may have dropped its receiver.
         let _ = outcome_sender.send(outcome);
     }
 }
@@ -169,13 +177,15 @@ impl Link {
     /// Connects to the node, sends the exchanges that the channel forms, and passes it their replies.
     async fn run(self: Arc<Link>, client: Client, address: PeerName, direction: Direction) {
         let mut exchanges_in_flight = JoinSet::new();
-        let mut pending_dial = None::<BoxedFuture<'_, Result<(), Failure>>>;
+        let mut pending_dial: Option<BoxedFuture<'_, Result<(), Failure>>> = None;
         loop {
             let wake_at = lock(&self.state).channel.deadline(client.now());
             let mut has_just_connected = false;
             tokio::select! {
                 biased;
-                Some(Ok((exchange_number, exchange_result))) = exchanges_in_flight.join_next() => self.on_exchange_result(&client, exchange_number, exchange_result),
+                Some(Ok((exchange_number, exchange_result))) = exchanges_in_flight.join_next() => {
+                    self.on_exchange_result(&client, exchange_number, exchange_result);
+                }
                 dial_result = wait_or_forever(pending_dial.as_mut()) => {
                     pending_dial = None;
                     match dial_result {
@@ -186,11 +196,12 @@ impl Link {
                 () = self.task_wakeup.notified() => {}
                 () = sleep_until_or_forever(&client, wake_at) => {}
             }
-            // Callers that were woken together share an exchange.
+            // Let other callers that are ready submit their requests, so that they share an exchange.
             yield_now().await;
             // Until there is a connection, requests stay in the channel's queue, from which they can still be withdrawn.
             let may_dial = pending_dial.is_none() && !has_just_connected;
             if may_dial && lock(&self.state).channel.has_queued() {
+                // This is `None` if the node is connected already.
                 pending_dial = client.dial(&address, StreamKind::Exchanges(direction));
             }
             while pending_dial.is_none() {
@@ -255,7 +266,7 @@ async fn sleep_until_or_forever(client: &Client, deadline: Option<time::Instant>
 }
 
 impl PendingOutcome {
-    /// Drops all but the last `kept_count` records of a batch, unless it was sent. Returns `false` if it was sent.
+    /// Drops all but the last `kept_count` records of the request's batch. Returns `false` instead if it was sent already.
     pub(super) fn keep_last_records(&self, kept_count: usize) -> bool {
         let Some(Delivery::InExchange { tag }) = self.delivery else { return false };
         let mut state = lock(&self.link.state);
@@ -271,7 +282,7 @@ impl PendingOutcome {
         Some(outcome)
     }
 
-    /// Withdraws the request. Returns whether it certainly was not sent.
+    /// Withdraws the request. Returns `true` if it was never sent, and `false` if it may have been.
     pub(super) fn withdraw(&mut self) -> bool {
         match self.delivery.take() {
             Some(Delivery::InExchange { tag }) => {
@@ -294,8 +305,13 @@ impl Future for PendingOutcome {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         let received = core::task::ready!(Pin::new(&mut self.outcome_receiver).poll(context));
         self.delivery = None;
-        let runtime_stopped = |_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())));
-        Poll::Ready(received.unwrap_or_else(runtime_stopped))
+        match received {
+            Ok(outcome) => Poll::Ready(outcome),
+            Err(_) => {
+                let cluster_id = None;
+                Poll::Ready((cluster_id, Err(Failure::Lost("the runtime has stopped".to_owned()))))
+            }
+        }
     }
 }
 

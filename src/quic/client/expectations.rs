@@ -1,4 +1,4 @@
-//! What a client knows of its cluster beyond the CA: the lineage, and where the node on its own host listens.
+//! What a client knows of its cluster before it connects, besides the CA, and how a dial uses that.
 
 use core::time::Duration;
 
@@ -20,7 +20,9 @@ const ADVERTISED_HEAD_START: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expectations {
+    /// The cluster's ID and generation. The client rejects the nodes of another cluster, or of an earlier generation.
     pub(super) lineage: Option<Lineage>,
+    /// The addresses of the node on the client's own host, if there is one.
     pub(super) local_address: Option<LocalAddress>,
 }
 
@@ -33,7 +35,7 @@ pub(crate) struct LocalAddress {
 }
 
 impl Expectations {
-    /// Connects to the node that advertises an address.
+    /// Connects to the node that advertises `address`. For the local node, this races its two addresses.
     pub(super) async fn dial(
         &self,
         endpoint: &Endpoint,
@@ -44,13 +46,12 @@ impl Expectations {
             Some(local_address) if local_address.advertised == *address => local_address,
             Some(_) | None => return dial(endpoint, address, cluster_name).await,
         };
-        // If both dials fail, the first of them has replaced this placeholder.
-        let mut advertised_error = DialError::from(String::new());
+        let mut advertised_error = None;
         let dial_advertised = async {
             match dial(endpoint, address, cluster_name).await {
                 Ok(connection) => Some(connection),
                 Err(error) => {
-                    advertised_error = error;
+                    advertised_error = Some(error);
                     None
                 }
             }
@@ -68,20 +69,27 @@ impl Expectations {
             Some(connection) = dial_listening => Some(connection),
             else => None,
         };
-        connection.ok_or(advertised_error)
+        connection.ok_or_else(|| advertised_error.expect("both dials have failed"))
     }
 
-    /// Checks that a node serves a new connection, and has the expected lineage. A node that does not know its own yet passes.
+    /// Checks that the node of a new connection answers requests, and has the expected lineage.
+    ///
+    /// A node that reports no lineage passes.
     pub(super) async fn check_node(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let node_lineage = match timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await {
-            Ok(Ok(Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)))) => {
-                return Err(rejection.to_string().into());
-            }
-            Ok(Ok(reply)) => reply.node_answer::<Option<Lineage>>().flatten(),
+        let result = timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await;
+        let reply = match result {
+            Ok(Ok(reply)) => reply,
             Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_refused: true }),
-            Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(reason.into()),
-            Ok(Err(Failure::TooLarge(_))) | Err(_) => return Err("it does not answer".to_owned().into()),
+            Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(DialError::from(reason)),
+            Ok(Err(Failure::TooLarge(_))) | Err(_) => {
+                return Err(DialError::from("it does not answer".to_owned()));
+            }
         };
+        if let Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)) = &reply {
+            return Err(DialError::from(rejection.to_string()));
+        }
+        // `None` if the node's release does not know the request, or if the node does not know its lineage yet.
+        let node_lineage = reply.node_answer::<Option<Lineage>>().flatten();
         let Some(expected_lineage) = self.lineage else { return Ok(()) };
         let Some(node_lineage) = node_lineage else { return Ok(()) };
         if node_lineage.continues(&expected_lineage) {

@@ -78,8 +78,8 @@ struct PartitionView {
     is_below_min_isr: bool,
 }
 
-/// The log for which a request is meant. By default, that is the current log of the topic, under any leader.
-#[derive(Clone, Copy, Default)]
+/// The log for which a request is meant.
+#[derive(Clone, Copy)]
 pub(super) struct ExpectedLog {
     /// ID of the partition. The request fails with [`PartitionError::TopicReplaced`] if it has another one.
     pub(super) partition: Option<PartitionId>,
@@ -88,6 +88,10 @@ pub(super) struct ExpectedLog {
 }
 
 impl ExpectedLog {
+    /// The current log of the topic, under any leader.
+    pub(super) const ANY: ExpectedLog = ExpectedLog { partition: None, epoch: None };
+
+    /// Returns the log of the partition with this ID, under any leader. Without an ID, any log will do.
     pub(super) fn partition(partition: Option<PartitionId>) -> ExpectedLog {
         ExpectedLog { partition, epoch: None }
     }
@@ -169,7 +173,7 @@ impl LeaderRequest {
         deadline: time::Instant,
         batch: NewBatch,
     ) -> LeaderRequest {
-        let mut request = LeaderRequest::new(ExpectedLog::default(), question, deadline, batch.retry_window);
+        let mut request = LeaderRequest::new(ExpectedLog::ANY, question, deadline, batch.retry_window);
         request.payload = Some(batch.payload);
         request.is_batch_refused = batch.is_batch_refused && batch.predecessor.is_none();
         request.attempt(target, batch.predecessor);

@@ -1,7 +1,7 @@
-//! Reads of a program that holds the records of many partitions until the application takes them, such as a group member.
+//! Reads within a [memory budget](crate::quic::client::budget), for callers that buffer the records of many partitions.
 //!
-//! A partition with a backlog reserves [memory](crate::quic::client::budget) before it reads. An idle one cannot, because there may be
-//! thousands. If its records find no space when they arrive, they are dropped, and read again with a reservation.
+//! A consumer with a backlog reserves memory before it reads. An idle consumer does not, because there may be thousands of
+//! them. If there is no space for its records when they arrive, it drops them, and reads them again with a reservation.
 
 use core::pin::pin;
 use core::time::Duration;
@@ -18,11 +18,13 @@ use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, Partitio
 use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::ExpectedLog;
 
-/// Time without records from its node after which a read gives up its reservation, so that it blocks no other partition.
+/// A read releases its reservation if the leader sends no records for this long, so that it blocks no other partition.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Consumer {
-    /// Like [`Consumer::next_within`], but waits until a share has space for the records. Drop the reservation with them.
+    /// Like [`Consumer::next_within`], but waits until `share` has space for the records.
+    ///
+    /// Keep the returned reservation for as long as you keep the records.
     ///
     /// # Errors
     ///
@@ -36,52 +38,46 @@ impl Consumer {
         self.memory_share = share.clone();
         self.check_open().await?;
         self.pending_skip = None;
-        let has_backlog = self.target.route().is_ok() && self.has_backlog().await?;
-        let has_read_records = self.last_read_bytes > 0;
-        // An idle partition reserves nothing until its records arrive.
-        let mut needed_bytes = if !has_backlog {
-            0
-        } else if has_read_records {
-            self.last_read_bytes
-        } else {
-            share.expected_read_bytes()
-        };
+        let has_route = self.target.route().is_ok();
+        let has_backlog = has_route && self.has_backlog().await?;
+        // An idle consumer reserves nothing until its records arrive.
+        let mut needed_bytes =
+            if has_backlog { self.last_read_bytes.unwrap_or_else(|| share.expected_read_bytes()) } else { 0 };
         loop {
             let mut reservation = share.reserve(needed_bytes).await;
             let reader_before_read = self.reader.clone();
             let records = self.read_releasing_on_stall(&mut reservation, wait).await?;
-            needed_bytes = records
-                .iter()
-                .map(|consumed| size_of::<Consumed>() + records::length(&consumed.record))
-                .sum();
+            needed_bytes = records.iter().map(memory_bytes).sum();
             share.update_read_estimate(needed_bytes);
             if reservation.try_resize(needed_bytes) {
-                self.last_read_bytes = needed_bytes;
+                self.last_read_bytes = if records.is_empty() { None } else { Some(needed_bytes) };
                 return Ok((records, reservation));
             }
-            // The records do not fit, so they are read again with a reservation of their size.
+            // The records do not fit, so rewind, and read them again with a reservation of their size.
             self.reader = reader_before_read;
             self.fetcher = Fetcher::default();
         }
     }
 
-    /// Returns whether the partition has records after the position. Before the first read, this asks the leader.
+    /// Returns whether the partition has records after the position. Until that is validated, this asks the leader.
     async fn has_backlog(&self) -> Result<bool, ConsumeFailure> {
         if self.is_checked() {
-            return Ok(self.reader.offset() < Some(self.high_watermark));
+            return Ok(self.reader.offset().is_none_or(|offset| offset < self.high_watermark));
         }
+        // A reader that first needs the offsets of the log reads no records yet.
         let PartitionRequest::Consume(consume) = self.reader.request(ONE_BATCH_BYTES, Duration::ZERO) else {
             return Ok(false);
         };
-        // Without exchanges, the leader would answer the question below with records, for which no memory is reserved.
+        // Below the feature level of exchanges, the leader would answer `Question::Epoch` with records, for which no memory
+        // is reserved. So assume a backlog.
         if !self.target.manager.supports_exchanges() {
             return Ok(true);
         }
         let offset = self.reader.offset();
-        // If there is a record at the offset, the answer has a batch without records.
+        // If the log has a record at the offset, the answer has one batch, whose records are left out.
         let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.
-        let mut leader_request = fetcher::begin_read(&self.target, ExpectedLog::default(), question);
+        let mut leader_request = fetcher::begin_read(&self.target, ExpectedLog::ANY, question);
         fetcher::wait_for_read(&self.target, &mut leader_request).await?;
         match leader_request.into_outcome().result {
             Ok(Answer::Consumed { batches, .. }) => Ok(!batches.is_empty()),
@@ -95,7 +91,7 @@ impl Consumer {
         }
     }
 
-    /// Reads records, and releases the reservation if the node stalls.
+    /// Reads records, and releases the reservation if the leader stalls.
     async fn read_releasing_on_stall(
         &mut self,
         reservation: &mut Reservation,
@@ -118,4 +114,9 @@ impl Consumer {
         }
         read.await
     }
+}
+
+/// Returns the approximate memory that a decoded record uses.
+fn memory_bytes(consumed: &Consumed) -> usize {
+    size_of::<Consumed>() + records::length(&consumed.record)
 }

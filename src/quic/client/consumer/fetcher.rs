@@ -1,4 +1,6 @@
-//! The requests of a consumer. They outlast a call that is cancelled or times out, so that no transfer is repeated.
+//! The fetch requests of a consumer. They outlast a call that is cancelled or times out, so that no transfer is repeated.
+//!
+//! A [`Question`] is what a request asks of the partition's leader.
 //!
 //! A consumer with a backlog reads ahead, because one request at a time cannot fill a long, fast link:
 //!
@@ -8,7 +10,8 @@
 //!      │ ▭▭▭ ▭▭▭▭ ▭▭▭▭ ▭▭▭ ▭▭▭▭▭ ▭▭▭ ▭▭▭▭ ▭▭▭▭      a batch belongs to the range in which it ends
 //! ```
 //!
-//! The length of a range is estimated from the last records. If an answer is cut short, the gap is read next.
+//! A *prefetch* is the request for one range of offsets. The length of a range is estimated from the last records. If an answer
+//! ends before its range does, the gap is read next.
 
 use core::mem::discriminant;
 use core::time::Duration;
@@ -27,10 +30,12 @@ use crate::quic::Route;
 use crate::quic::client::budget::{MemoryShare, Reservation};
 use crate::quic::client::leader_request::{ExpectedLog, LeaderRequest, RequestOutcome, TargetPartition};
 
-/// Number of ranges that are read ahead even if they exceed the flow-control window.
+/// Number of prefetches that are allowed even if they exceed the flow-control window.
 const PREFETCHES_MIN: usize = 2;
-/// Maximum number of ranges that are read ahead.
+/// Maximum number of prefetches: eight for each chunk of the window, since a range can be much smaller than a chunk.
 const PREFETCHES_MAX: usize = 8 * CHUNKS_PER_WINDOW;
+/// A request for a range allows this multiple of the estimated size, in case the records are larger than the last ones.
+const HEADROOM_FACTOR: usize = 2;
 
 /// The requests in progress.
 #[derive(Default)]
@@ -45,8 +50,8 @@ pub(super) struct Fetcher {
 struct Prefetch {
     request: LeaderRequest,
     /// The offset after the range.
-    end: Offset,
-    /// Its part of the manager's memory.
+    range_end: Offset,
+    /// The memory for the estimated size of the range.
     reservation: Reservation,
 }
 
@@ -73,15 +78,15 @@ fn read_timeout(target: &TargetPartition, question: &Question) -> Duration {
     target.manager.client().request_timeout() + wait_for_records
 }
 
-/// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
+/// Returns whether an earlier read can answer `question`: it has the same kind and offset, and waits no longer.
 fn can_reuse(earlier_question: &Question, question: &Question) -> bool {
     let Some(earlier_read) = earlier_question.consume() else { return false };
     let Some(read) = question.consume() else { return false };
-    discriminant(earlier_question) == discriminant(question)
-        && earlier_read.from == read.from
-        && earlier_read.wait <= read.wait
+    let is_same_kind = discriminant(earlier_question) == discriminant(question);
+    is_same_kind && earlier_read.from == read.from && earlier_read.wait <= read.wait
 }
 
+/// Returns the batches in the answer, or `None` if the request is in progress or has failed.
 fn batches_of(request: &LeaderRequest) -> Option<&[Batch]> {
     if let Some(Ok(Answer::Consumed { batches, .. })) = request.result() { Some(batches) } else { None }
 }
@@ -91,7 +96,9 @@ fn has_batches(request: &LeaderRequest) -> bool {
 }
 
 impl Fetcher {
-    /// Returns the outcome of a read. `validated_offset` is the consumer's offset, if it has validated that against the log.
+    /// Returns the outcome of a read: from a prefetch, from the request of an earlier call, or else from a new request.
+    ///
+    /// `validated_offset` is the consumer's offset, or `None` if it is not validated against the leader's log yet.
     pub(super) async fn fetch(
         &mut self,
         target: &TargetPartition,
@@ -110,16 +117,19 @@ impl Fetcher {
         {
             wait_for_read(target, earlier_request).await?;
             // Records stay valid, but an error or an empty answer may be out of date.
-            if let Some(earlier_request) =
-                self.current_request.take_if(|earlier_request| has_batches(earlier_request))
-            {
-                return Ok(earlier_request.into_outcome());
+            if has_batches(earlier_request) {
+                return Ok(self.take_current_request().into_outcome());
             }
         }
         let request =
             self.current_request.insert(begin_read(target, ExpectedLog::partition(partition_id), question));
         wait_for_read(target, request).await?;
-        Ok(self.current_request.take().expect("it was just inserted").into_outcome())
+        Ok(self.take_current_request().into_outcome())
+    }
+
+    /// Takes the request that the caller has just waited for.
+    fn take_current_request(&mut self) -> LeaderRequest {
+        self.current_request.take().expect("it was just inserted")
     }
 
     /// Returns the answer that continues at `next_offset`, or `None` if nothing was read ahead or the prefetch has failed.
@@ -130,7 +140,7 @@ impl Fetcher {
     ) -> Result<Option<RequestOutcome>, Unanswered> {
         while let Some(prefetch) = self.prefetches.front_mut() {
             wait_for_read(target, &mut prefetch.request).await?;
-            let Some(batches) = batches_of(&prefetch.request) else { break };
+            let Some(batches) = batches_of(&prefetch.request) else { return Ok(None) };
             let has_new_records = batches.last().is_some_and(|last_batch| last_batch.end() > next_offset);
             if !has_new_records {
                 self.prefetches.pop_front();
@@ -142,24 +152,23 @@ impl Fetcher {
             }
             // The previous answer was cut short, so read the gap before this prefetch.
             let gap_question = range_question(next_offset, first_offset, prefetch.reservation.bytes());
-            if self
-                .current_request
-                .as_ref()
-                .is_some_and(|earlier_request| *earlier_request.question() != gap_question)
+            // The request of an earlier call is reused only if it reads the same gap.
+            if let Some(earlier_request) = &self.current_request
+                && *earlier_request.question() != gap_question
             {
                 self.current_request = None;
             }
             let request = self
                 .current_request
-                .get_or_insert_with(|| begin_read(target, ExpectedLog::default(), gap_question));
+                .get_or_insert_with(|| begin_read(target, ExpectedLog::ANY, gap_question));
             wait_for_read(target, request).await?;
-            let gap_request = self.current_request.take().expect("it was just inserted");
+            let gap_request = self.take_current_request();
             return Ok(if has_batches(&gap_request) { Some(gap_request.into_outcome()) } else { None });
         }
         Ok(None)
     }
 
-    /// Asks for the records between `last_batches` and the high watermark, as far as the window has space.
+    /// Prefetches the records between `last_batches` and the high watermark, as far as the flow-control window has space.
     pub(super) fn read_ahead(
         &mut self,
         target: &TargetPartition,
@@ -174,19 +183,11 @@ impl Fetcher {
         }
         let link = target.manager.exchanges().link(Direction::Read, &route.address);
         let window_bytes = link.window_bytes();
-        let total_bytes: usize = last_batches.iter().map(|batch| batch.records.len()).sum();
-        let total_records: u64 = last_batches.iter().map(|batch| u64::from(batch.count)).sum();
-        let mean_batch_bytes = total_bytes.div_ceil(last_batches.len()).max(1);
-        let mean_batch_records = total_records.div_ceil(to_u64(last_batches.len()));
-        let chunk_bytes = window_bytes / CHUNKS_PER_WINDOW;
-        // A range is sized for half a chunk of the window, because `range_question` asks for twice the estimate.
-        let batches_per_range = (chunk_bytes / 2 / mean_batch_bytes).clamp(1, BATCHES_PER_READ / 2);
-        let range_bytes = batches_per_range * mean_batch_bytes;
-        let records_per_range = to_u64(batches_per_range) * mean_batch_records;
-        let mut range_start = self
-            .prefetches
-            .back()
-            .map_or(fetched_end_offset, |prefetch| prefetch.end.max(fetched_end_offset));
+        let range_size = RangeSize::estimate(last_batches, window_bytes);
+        let mut range_start = match self.prefetches.back() {
+            Some(last_prefetch) => last_prefetch.range_end.max(fetched_end_offset),
+            None => fetched_end_offset,
+        };
         let mut prefetched_bytes: usize =
             self.prefetches.iter().map(|prefetch| prefetch.reservation.bytes()).sum();
         while range_start < high_watermark && self.prefetches.len() < PREFETCHES_MAX {
@@ -194,26 +195,45 @@ impl Fetcher {
             if is_window_full || !link.can_read_ahead() {
                 break;
             }
-            let Some(reservation) = share.try_reserve_prefetch(range_bytes) else { break };
-            let range_end = range_start.plus(records_per_range).min(high_watermark);
+            let Some(reservation) = share.try_reserve_prefetch(range_size.bytes) else { break };
+            let range_end = range_start.plus(range_size.record_count).min(high_watermark);
             let request = begin_read(
                 target,
                 ExpectedLog::partition(Some(route.partition)),
-                range_question(range_start, range_end, range_bytes),
+                range_question(range_start, range_end, range_size.bytes),
             );
-            self.prefetches.push_back(Prefetch { request, end: range_end, reservation });
+            self.prefetches.push_back(Prefetch { request, range_end, reservation });
             range_start = range_end;
-            prefetched_bytes += range_bytes;
+            prefetched_bytes += range_size.bytes;
         }
     }
 }
 
-/// Returns the request for a range that has about this many bytes.
+/// The estimated size of each range that is read ahead.
+struct RangeSize {
+    bytes: usize,
+    record_count: u64,
+}
+
+impl RangeSize {
+    /// Sizes a range so that its answer, with headroom, fits one chunk of the window and the batch limit of one read.
+    fn estimate(last_batches: &[Batch], window_bytes: usize) -> RangeSize {
+        let total_bytes: usize = last_batches.iter().map(|batch| batch.records.len()).sum();
+        let total_records: u64 = last_batches.iter().map(|batch| u64::from(batch.count)).sum();
+        let mean_batch_bytes = total_bytes.div_ceil(last_batches.len()).max(1);
+        let mean_batch_records = total_records.div_ceil(to_u64(last_batches.len()));
+        let target_bytes = window_bytes / CHUNKS_PER_WINDOW / HEADROOM_FACTOR;
+        let batch_count = (target_bytes / mean_batch_bytes).clamp(1, BATCHES_PER_READ / HEADROOM_FACTOR);
+        RangeSize {
+            bytes: batch_count * mean_batch_bytes,
+            record_count: to_u64(batch_count) * mean_batch_records,
+        }
+    }
+}
+
+/// Returns the question for a range that has about `estimated_bytes`.
 fn range_question(range_start: Offset, range_end: Offset, estimated_bytes: usize) -> Question {
-    // Twice the estimate keeps the answer from being cut short if the records are larger than the last ones.
-    let bytes = saturating_u32(2 * estimated_bytes);
-    Question::Range(
-        Consume { from: range_start, bytes, wait: Duration::ZERO, from_anybody: false },
-        range_end,
-    )
+    let bytes_max = saturating_u32(HEADROOM_FACTOR * estimated_bytes);
+    let consume = Consume { from: range_start, bytes: bytes_max, wait: Duration::ZERO, from_anybody: false };
+    Question::Range(consume, range_end)
 }

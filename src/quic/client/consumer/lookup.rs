@@ -7,15 +7,14 @@ use super::offsets::Offsets;
 use super::{ConsumeFailure, Consumer, ONE_BATCH_BYTES, PendingSkip, decode_whole_batch, fetcher};
 use crate::base::id::{LeaderEpoch, Offset};
 use crate::base::time::WallSeconds;
-use crate::client::ClientError;
-use crate::client::{Discontinuity, PartitionError, RecordPosition, Unanswered};
+use crate::client::{ClientError, Discontinuity, PartitionError, RecordPosition, Unanswered};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::PartitionManager;
 use crate::quic::client::leader_request::{ExpectedLog, RequestOutcome};
 
-/// Time for which a search waits until a new leader knows that a record is committed.
+/// Time for which the read of a committed record waits until a new leader's high watermark has passed it.
 const HIGH_WATERMARK_WAIT: Duration = Duration::from_secs(3);
 
 impl PartitionManager {
@@ -74,8 +73,9 @@ impl Consumer {
     /// Fails like [`Consumer::next`].
     pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
         // A leader adds whole seconds to its last reading of the clock, so a timestamp can be one second too early.
-        let earliest_timestamp = WallSeconds(time.0.saturating_sub(1));
-        // The feature level of batch fencing also adds `Search`, with which the leader narrows the range to bisect.
+        let WallSeconds(seconds) = time;
+        let earliest_timestamp = WallSeconds(seconds.saturating_sub(1));
+        // With `Question::Search`, the leader narrows the range to bisect. It needs the same feature level as batch fencing.
         let can_search = self.target.manager.supports_batch_fencing();
         let search_range = if can_search {
             offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
@@ -101,6 +101,7 @@ impl Consumer {
         self.bisect(whole_log, is_late_enough).await
     }
 
+    /// Like [`Consumer::find_offset`], between the start and the high watermark of `search_range`.
     async fn bisect(
         &mut self,
         search_range: Offsets,
@@ -118,12 +119,15 @@ impl Consumer {
             };
             match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
-                    if is_late_enough(&batches[0]) {
-                        high = batches[0].first.min(middle);
+                    // The batch contains `middle`. The `min` and `max` make the range shrink even if it does not.
+                    let batch = &batches[0];
+                    if is_late_enough(batch) {
+                        high = batch.first.min(middle);
                     } else {
-                        low = batches[0].end().max(middle.next());
+                        low = batch.end().max(middle.next());
                     }
                 }
+                // The record is committed, so an empty answer comes from a new leader that does not know that yet.
                 Ok(_) => return Err(high_watermark_unknown_error()),
                 // The start of the log was deleted during the search.
                 Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
@@ -162,19 +166,12 @@ impl Consumer {
         let deadline = client.now() + client.request_timeout();
         // Only the leader against whose log the position was validated may delete. `None` allows any leader.
         let mut validated_epoch = match self.reader.checked_in() {
-            Some(validated_epoch) => Some(validated_epoch),
+            Some(epoch) => Some(epoch),
             None => self.validate_position().await?,
-        };
-        // From here on, an attempt may have deleted the records. `TooLate` tells the caller so, and `Closed` would not.
-        let map_closed_to_timeout = |failure| {
-            if failure == PartitionError::from(ClientError::Closed).into() {
-                ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
-            } else {
-                failure
-            }
         };
         loop {
             match self.request_in_epoch(validated_epoch, Question::Delete(offset)).await {
+                // The leader has changed, so validate the position against the log of the new one.
                 Err(ConsumeFailure::Refused(fenced_error @ PartitionRequestError::EpochFenced { .. })) => {
                     if client.now() >= deadline {
                         return Err(ConsumeFailure::TooLate(fenced_error.to_string()));
@@ -194,17 +191,20 @@ impl Consumer {
     /// Returns `None` if there is no position, or no record to compare it with.
     async fn validate_position(&mut self) -> Result<Option<LeaderEpoch>, ConsumeFailure> {
         let Some(position) = self.position().cloned() else { return Ok(None) };
-        if position.has_no_epochs() || position.offset() == Offset::default() {
-            // There is no record to compare, but the answer identifies the cluster.
+        let has_no_record_to_compare = position.has_no_epochs() || position.offset().value() == 0;
+        if has_no_record_to_compare {
+            // The request still fails if the topic or the cluster is another one.
             return match self.request(Question::Epoch(Consume::LOG_START_PROBE)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
                 Err(failure) => Err(failure),
             };
         }
+        // Validation reads records, so a second consumer does it, and this one keeps its position.
         let mut scratch_consumer =
             Consumer::resume(self.target.manager.clone(), &self.target.topic, position);
         while !scratch_consumer.is_checked() {
             match scratch_consumer.read_step(ONE_BATCH_BYTES, HIGH_WATERMARK_WAIT, decode_whole_batch).await {
+                // The read has completed without the record to compare.
                 Ok(Some(_)) if !scratch_consumer.is_checked() => return Err(high_watermark_unknown_error()),
                 Ok(_) => {}
                 Err(failure) => match scratch_consumer.pending_skip.take() {
@@ -212,6 +212,7 @@ impl Consumer {
                     Some(PendingSkip { cause: Discontinuity::Deleted { .. }, next_reader }) => {
                         scratch_consumer.reader = next_reader
                     }
+                    // The caller can skip any other discontinuity with `skip_to_valid`.
                     pending_skip => {
                         self.pending_skip = pending_skip;
                         return Err(failure);
@@ -222,11 +223,14 @@ impl Consumer {
         Ok(scratch_consumer.reader.checked_in())
     }
 
+    /// Sends a request to the current leader, whatever its epoch.
     async fn request(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
         self.request_in_epoch(None, question).await
     }
 
-    /// Sends a request about the partition of the position, if there is one. With an `epoch`, only that leader gets it.
+    /// Sends a request to the partition's leader. If `epoch` is set, a leader of any other epoch refuses it.
+    ///
+    /// Fails if the topic or the cluster is not the one that the consumer has read.
     async fn request_in_epoch(
         &mut self,
         epoch: Option<LeaderEpoch>,
@@ -266,15 +270,25 @@ impl Consumer {
         };
         match outcome.cluster {
             Some(cluster_id) => cluster_id != expected_cluster_id,
-            // The position has a cluster ID, so it cannot come from a cluster below the feature level that introduces IDs.
+            // A cluster gets its ID at the feature level of exchanges. The position has an ID, so a cluster below that level
+            // is another one.
             None => !self.target.manager.supports_exchanges(),
         }
     }
 }
 
-/// Returns whether a leader has answered, even if with a refusal.
+/// Returns whether a leader has answered. Despite its type, `Unanswered::Refused` is an answer of the leader.
 fn has_leader_answered(outcome: &RequestOutcome) -> bool {
     matches!(outcome.result, Ok(_) | Err(Unanswered::Refused(_)))
+}
+
+/// Replaces `Closed` with `TooLate`, which tells the caller of a deletion that an attempt may have deleted the records.
+fn map_closed_to_timeout(failure: ConsumeFailure) -> ConsumeFailure {
+    if failure == ConsumeFailure::Partition(ClientError::Closed.into()) {
+        ConsumeFailure::TooLate("the client was closed before the answer".to_owned())
+    } else {
+        failure
+    }
 }
 
 fn high_watermark_unknown_error() -> ConsumeFailure {

@@ -1,4 +1,7 @@
 //! [`Consumer`]: reads the committed records of a partition in order.
+//!
+//! The sans-IO [`Reader`] tracks the position and decides what to ask next. The consumer sends that as a [`Question`] to the
+//! partition's leader through its [`Fetcher`], and decodes the [`Answer`].
 
 mod budgeted;
 mod fetcher;
@@ -32,10 +35,7 @@ use crate::quic::{PartitionError, PartitionManager, Route};
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// Longest wait for new records that a caller can request.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Maximum size of one fetch in bytes.
-const FETCH_BYTES_MAX: u32 = READ_BYTES_MAX;
-
-/// Size of a fetch that returns a single batch. A leader returns the first batch whatever its size.
+/// Size limit for a read of a single batch. A leader returns the first batch whatever its size.
 const ONE_BATCH_BYTES: u32 = 1;
 
 /// Decodes a batch from an offset on, and appends the items: either its records, or the whole batch.
@@ -66,7 +66,7 @@ pub enum ConsumeFailure {
     Damaged {
         /// Offset of the first record of the damaged batch.
         offset: Offset,
-        /// Reason why they cannot be decoded.
+        /// Reason why the batch cannot be decoded.
         error: RecordsError,
     },
     /// An [`OpaqueBatch`] cannot be returned as records. The position is unchanged.
@@ -80,7 +80,7 @@ pub enum ConsumeFailure {
         offset: Offset,
         /// Format of the batch.
         format: u8,
-        /// The error of the decoder, or that there is none.
+        /// The decoder's error, or a message that no decoder is registered.
         reason: String,
     },
     /// The log has diverged: after a restore or an unclean election, it lacks records that the consumer has read.
@@ -122,8 +122,8 @@ impl From<Unanswered> for ConsumeFailure {
 /// [`GroupConsumer`](crate::GroupConsumer) to have the cluster store positions and assign partitions.
 ///
 /// The consumer validates its position against the log of each new leader. If the log has diverged, the topic was
-/// recreated, the cluster is another one, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
-/// [`skip_to_valid`](Self::skip_to_valid) to continue.
+/// recreated, the cluster is another one, or retention has deleted unread records, [`next`](Self::next) fails instead of
+/// skipping records. Call [`skip_to_valid`](Self::skip_to_valid) to continue.
 ///
 /// # Undetected divergence
 ///
@@ -167,8 +167,8 @@ pub struct Consumer {
     fetcher: Fetcher,
     /// The memory for the records that the consumer reads ahead.
     memory_share: MemoryShare,
-    /// Memory that the records of the last [`next_in`](Self::next_in) have taken; 0 before the first call.
-    last_read_bytes: usize,
+    /// Memory that the records of the last [`next_in`](Self::next_in) have used; `None` unless it has returned records.
+    last_read_bytes: Option<usize>,
     /// The last high watermark that a leader has reported.
     high_watermark: Offset,
     /// ID of the partition, known after the first request.
@@ -210,9 +210,10 @@ impl Consumer {
         partition: u32,
         start: StartAt,
     ) -> Consumer {
+        let partition_count = 1;
         Consumer {
-            memory_share: manager.memory_share(1),
-            last_read_bytes: 0,
+            memory_share: manager.memory_share(partition_count),
+            last_read_bytes: None,
             target: TargetPartition { manager, topic: topic.into(), number: partition },
             fetcher: Fetcher::default(),
             high_watermark: Offset::default(),
@@ -299,7 +300,7 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.read_records(FETCH_BYTES_MAX, wait.min(FETCH_WAIT_MAX)).await
+        self.read_records(READ_BYTES_MAX, wait.min(FETCH_WAIT_MAX)).await
     }
 
     /// Like [`Consumer::next_within`], but returns whole batches as they are stored. Their checksums are verified.
@@ -311,7 +312,7 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_batches(&mut self, wait: Duration) -> Result<Vec<Batch>, ConsumeFailure> {
-        self.read(FETCH_BYTES_MAX, wait.min(FETCH_WAIT_MAX), decode_whole_batch).await
+        self.read(READ_BYTES_MAX, wait.min(FETCH_WAIT_MAX), decode_whole_batch).await
     }
 
     async fn read_records(
@@ -339,6 +340,7 @@ impl Consumer {
         self.high_watermark
     }
 
+    /// Sends requests until one of them returns records, or confirms that there are none yet.
     async fn read<T>(
         &mut self,
         bytes_max: u32,
@@ -348,8 +350,8 @@ impl Consumer {
         self.check_open().await?;
         self.pending_skip = None;
         loop {
-            if let Some(records) = self.read_step(bytes_max, wait, decode).await? {
-                return Ok(records);
+            if let Some(items) = self.read_step(bytes_max, wait, decode).await? {
+                return Ok(items);
             }
         }
     }
@@ -361,6 +363,7 @@ impl Consumer {
     /// Returns the reader's next request, in the form that suits the position and the cluster's feature level.
     fn next_question(&self, bytes_max: u32, wait: Duration) -> Question {
         let PartitionRequest::Consume(mut consume) = self.reader.request(bytes_max, wait) else {
+            // The reader's only other request is for the offsets of the log.
             return Question::Plain(PartitionRequest::Offsets);
         };
         // If the reader has no position, or reads a record before its position, it only wants that record's leader epoch.
@@ -390,7 +393,7 @@ impl Consumer {
         decode: DecodeBatch<T>,
     ) -> Result<Option<Vec<T>>, ConsumeFailure> {
         let question = self.next_question(bytes_max, wait);
-        let consume = question.consume().copied();
+        let consume_request = question.consume().copied();
         // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
         let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
@@ -399,7 +402,7 @@ impl Consumer {
         let (route, mut answer) = match (route, result) {
             (Some(route), Ok(answer)) => (route, Ok(answer)),
             (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
-            // An earlier request was bound to the old topic. The next one goes to the new topic.
+            // A reused request was meant for the old topic, but this read is not. The next request goes to the new topic.
             (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_))))
                 if expected_partition.is_none() =>
             {
@@ -413,20 +416,16 @@ impl Consumer {
             (None, Ok(_)) => unreachable!("an answer has a route"),
         };
         if matches!(answer, Err(PartitionRequestError::Malformed(_)))
-            && let Some(consume) = consume
-            && let Some(intact_answer) = self.fetch_from_followers(&route, consume).await
+            && let Some(consume_request) = consume_request
+            && let Some(intact_answer) = self.fetch_from_followers(&route, consume_request).await
         {
             answer = Ok(intact_answer);
         }
-        let (items, decode_failure) = self.decode_new_batches(&mut answer, decode);
-        // The position must not move if the first new batch cannot be decoded.
+        let decode_result = self.decode_new_batches(&mut answer, decode);
+        // Advance a copy, because the position must not move if the first new batch cannot be decoded.
         let mut advanced_reader = self.reader.clone();
         let step = advanced_reader.advance(cluster_id, route.partition, route.epoch, &answer);
-        if matches!(step, ReaderStep::Records(_))
-            && let Some(failure) = decode_failure
-        {
-            return Err(failure);
-        }
+        let items = if matches!(step, ReaderStep::Records(_)) { decode_result? } else { Vec::new() };
         self.reader = advanced_reader;
         self.partition_id = self.known_partition_id();
         if let Some(high_watermark) = high_watermark_of(&answer) {
@@ -434,7 +433,7 @@ impl Consumer {
         }
         match step {
             ReaderStep::Records(_) if self.is_checked() => {
-                // Reading ahead needs exchanges, and only the reply to an exchange has a cluster ID.
+                // Reading ahead needs exchanges (batched requests), and only their replies have a cluster ID.
                 let may_read_ahead = cluster_id.is_some() && bytes_max > ONE_BATCH_BYTES;
                 if may_read_ahead && let Ok(Answer::Consumed { batches, .. }) = &answer {
                     self.fetcher.read_ahead(
@@ -451,13 +450,14 @@ impl Consumer {
             ReaderStep::Records(_) => Ok(Some(Vec::new())),
             ReaderStep::Again => Ok(None),
             ReaderStep::Refused(PartitionRequestError::Malformed(error)) => Err(ConsumeFailure::Damaged {
-                offset: consume.map(|consume| consume.from).unwrap_or_default(),
+                offset: consume_request.map(|request| request.from).unwrap_or_default(),
                 error,
             }),
             ReaderStep::Refused(error) => Err(error.into()),
             ReaderStep::Stopped(cause, next_reader) => {
                 let skip = PendingSkip { cause, next_reader };
                 self.fail_on_discontinuity(cluster_id, &route, answer.err(), skip).await?;
+                // The answer came from a stale leader, so read again.
                 Ok(None)
             }
         }
@@ -465,27 +465,27 @@ impl Consumer {
 
     /// Decodes the batches of an answer from the position on.
     ///
-    /// If the first of them fails, this returns that failure. If a later one fails, it truncates the answer before that batch.
+    /// Fails only if the first of them cannot be decoded. For a later one, this truncates the answer before that batch.
     fn decode_new_batches<T>(
         &self,
         answer: &mut Result<Answer, PartitionRequestError>,
         decode: DecodeBatch<T>,
-    ) -> (Vec<T>, Option<ConsumeFailure>) {
+    ) -> Result<Vec<T>, ConsumeFailure> {
         let mut items = Vec::new();
-        let Ok(Answer::Consumed { batches, .. }) = answer else { return (items, None) };
-        let Some(next_offset) = self.reader.offset() else { return (items, None) };
+        let Ok(Answer::Consumed { batches, .. }) = answer else { return Ok(items) };
+        let Some(next_offset) = self.reader.offset() else { return Ok(items) };
         let first_new_index = batches.partition_point(|batch| batch.end() <= next_offset);
         for index in first_new_index..batches.len() {
             match decode(&self.target.manager, &batches[index], next_offset, &mut items) {
                 Ok(()) => {}
-                Err(failure) if items.is_empty() => return (items, Some(failure)),
+                Err(failure) if items.is_empty() => return Err(failure),
                 Err(_) => {
                     batches.truncate(index);
                     break;
                 }
             }
         }
-        (items, None)
+        Ok(items)
     }
 
     /// Fails with the error for a discontinuity, and keeps `skip` for [`Consumer::skip_to_valid`].
@@ -500,6 +500,7 @@ impl Consumer {
     ) -> Result<(), ConsumeFailure> {
         let failure = match skip.cause {
             Discontinuity::Deleted { start, .. } => {
+                // Without a refusal of the leader, the end of the log is unknown.
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
             Discontinuity::Differs { .. } | Discontinuity::Replaced
@@ -514,9 +515,9 @@ impl Consumer {
         Err(failure)
     }
 
-    /// Checks with a quorum that a route still leads to the leader.
+    /// Returns whether the route of an answer is still current, according to a linearizable read of the metadata.
     ///
-    /// An answer without a cluster ID is out of date if the cluster has since reached the feature level that adds the ID.
+    /// An answer without a `cluster_id` is also stale if the cluster has since reached the feature level that adds the ID.
     async fn is_route_current(
         &self,
         cluster_id: Option<ClusterId>,
@@ -529,8 +530,8 @@ impl Consumer {
         if !self.target.route().is_ok_and(has_same_leader) {
             return Ok(false);
         }
-        let lacks_cluster_id = cluster_id.is_none() && self.target.manager.supports_exchanges();
-        Ok(!lacks_cluster_id)
+        let predates_cluster_id = cluster_id.is_none() && self.target.manager.supports_exchanges();
+        Ok(!predates_cluster_id)
     }
 
     /// Updates the client's metadata with a linearizable read.
@@ -557,6 +558,7 @@ impl Consumer {
             Some(addresses)
         })?;
         for address in follower_addresses {
+            // `from_anybody` allows a follower to serve the read.
             let partition_request = PartitionRequest::Consume(Consume {
                 from_anybody: true,
                 wait: FETCH_WAIT,
@@ -564,9 +566,8 @@ impl Consumer {
             });
             let request =
                 Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: partition_request };
-            let reply = client
-                .attempt(&address, request, Instant::now() + FETCH_WAIT + client.request_timeout())
-                .await;
+            let deadline = Instant::now() + FETCH_WAIT + client.request_timeout();
+            let reply = client.attempt(&address, request, deadline).await;
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
             {
@@ -582,15 +583,16 @@ fn high_watermark_of(answer: &Result<Answer, PartitionRequestError>) -> Option<O
         Ok(Answer::Consumed { high_watermark, .. } | Answer::Offsets { high_watermark, .. }) => {
             Some(*high_watermark)
         }
-        Err(PartitionRequestError::OutOfRange { end, .. }) => Some(*end),
+        Err(PartitionRequestError::OutOfRange { end: high_watermark, .. }) => Some(*high_watermark),
         Ok(Answer::Produced { .. }) | Err(_) => None,
     }
 }
 
+/// A [`DecodeBatch`] that verifies the checksum, and appends the batch as it is stored.
 fn decode_whole_batch(
-    _: &PartitionManager,
+    _manager: &PartitionManager,
     batch: &Batch,
-    _: Offset,
+    _next_offset: Offset,
     items: &mut Vec<Batch>,
 ) -> Result<(), ConsumeFailure> {
     if !records::is_sound(&batch.records) {
@@ -600,6 +602,7 @@ fn decode_whole_batch(
     Ok(())
 }
 
+/// A [`DecodeBatch`] that appends the records from `next_offset` on.
 fn decode_records(
     manager: &PartitionManager,
     batch: &Batch,
@@ -607,27 +610,29 @@ fn decode_records(
     items: &mut Vec<Consumed>,
 ) -> Result<(), ConsumeFailure> {
     let offset = batch.first;
-    let records = match records::decode(&batch.records, batch.count) {
-        Err(RecordsError::Opaque(format)) => {
-            let decoded = decode_opaque(manager, batch, format);
-            decoded.map_err(|reason| ConsumeFailure::Undecodable { offset, format, reason })?
-        }
-        decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
+    let decoded_records = match records::decode(&batch.records, batch.count) {
+        Ok(decoded_records) => decoded_records,
+        Err(RecordsError::Opaque(format)) => decode_opaque(manager, batch, format)
+            .map_err(|reason| ConsumeFailure::Undecodable { offset, format, reason })?,
+        Err(error) => return Err(ConsumeFailure::Damaged { offset, error }),
     };
-    items.extend(Consumed::with_offsets(batch, records, next_offset));
+    items.extend(Consumed::with_offsets(batch, decoded_records, next_offset));
     Ok(())
 }
 
+/// Decodes a batch in the application's own format, with the decoder that is registered for it.
 fn decode_opaque(
     manager: &PartitionManager,
     batch: &Batch,
     format: u8,
 ) -> Result<Vec<records::Record>, String> {
-    let no_decoder = "no decoder is registered for it";
-    let decoder = manager.decoder(format).ok_or(no_decoder)?;
-    let Ok(Some(opaque)) = OpaqueBatch::decode(&batch.records) else { return Err(no_decoder.to_owned()) };
-    let records =
-        catch_panic(|| decoder(&opaque)).map_err(|message| format!("its decoder panicked: {message}"))??;
+    let no_decoder_error = || "no decoder is registered for it".to_owned();
+    let decoder = manager.decoder(format).ok_or_else(no_decoder_error)?;
+    let Ok(Some(opaque_batch)) = OpaqueBatch::decode(&batch.records) else { return Err(no_decoder_error()) };
+    let records = match catch_panic(|| decoder(&opaque_batch)) {
+        Ok(decode_result) => decode_result?,
+        Err(message) => return Err(format!("its decoder panicked: {message}")),
+    };
     if u32::try_from(records.len()) != Ok(batch.count) {
         return Err(format!("its decoder returned {} records instead of {}", records.len(), batch.count));
     }

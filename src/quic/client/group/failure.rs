@@ -11,10 +11,11 @@ use crate::quic::client::consumer::ConsumeFailure;
 #[non_exhaustive]
 #[doc(alias = "GroupError")]
 pub enum GroupFailure {
-    /// The member no longer owns the partition of these records. Nothing was committed.
+    /// The member no longer owns the partition of the last returned records. Nothing was committed.
     #[error("this member has lost the partition, and its next owner gets these records; nothing was changed")]
     Lost,
-    /// The transaction exceeds the limits of [`GroupConsumer::commit_with`](super::GroupConsumer::commit_with). Nothing was committed.
+    /// The transaction is invalid: it exceeds the limits of [`GroupConsumer::commit_with`](super::GroupConsumer::commit_with).
+    /// Nothing was committed.
     #[error(
         "a commit takes at most 127 conditions and 127 operations, and no `otherwise`; nothing was changed"
     )]
@@ -22,7 +23,7 @@ pub enum GroupFailure {
     Unfit,
     /// A request to the key-value store failed.
     ///
-    /// After [`ClientError::Unknown`], the records are delivered again unless the commit was applied.
+    /// After [`ClientError::Unknown`], the outcome of a commit is unknown: the records are delivered again unless it was applied.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The topic does not exist, or the end offsets of its partitions cannot be read.
@@ -36,12 +37,13 @@ pub enum GroupFailure {
         /// Reason why it cannot be read.
         failure: ConsumeFailure,
     },
-    /// The [application's lookup](super::GroupOptions::with_positions) has failed for one partition. The member calls it again.
+    /// The application's [callback for positions](super::GroupOptions::with_positions) has failed for one partition. The member
+    /// calls it again.
     #[error("partition {number}: cannot use the application's position: {reason}")]
     Lookup {
         /// Number of the partition.
         number: u32,
-        /// The error of the lookup, or what is wrong with its position.
+        /// The callback's error, or the reason why the position that it has returned is invalid.
         reason: String,
     },
 }
@@ -59,7 +61,7 @@ impl GroupFailure {
 
     /// Returns whether the failure is transient, such as an outage or a rebalance, so that you can continue to read.
     ///
-    /// That includes a certificate that awaits its renewal, but neither a revocation nor a missing grant.
+    /// An expired or untrusted certificate is transient, because it can be renewed. A revocation or a missing grant is not.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
@@ -73,6 +75,7 @@ impl GroupFailure {
                 matches!(error, LeaseLost | SessionExpired | Unavailable(_) | Unknown(_))
             }
             GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => {
+                // Of the failures of a read, only a timeout is transient.
                 matches!(failure, ConsumeFailure::TooLate(_))
             }
         }

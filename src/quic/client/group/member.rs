@@ -1,5 +1,8 @@
 //! The task of a group member: opens a lease, drives its [`Group`], and rejoins when the lease is lost.
+//!
+//! A lease keeps a session of the key-value store alive. So a *session* here is the membership under one lease.
 
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -20,32 +23,42 @@ use crate::quic::client::lease::Lease;
 use crate::quic::client::lifecycle::Stage;
 use crate::quic::task::boxed;
 
-/// Delay after a failure, and between two checks of the number of partitions.
+/// Delay before the member rejoins, or repeats a watch that has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Longest time between two checks of the topic's number of partitions.
+const PARTITION_COUNT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Runs one session after another, until the application closes the member or the client shuts down.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let client = shared.positions.manager.client();
+    let client = shared.client();
     loop {
-        let result =
-            client.unless_closed(run_session(&shared)).await.unwrap_or_else(|closed| Err(closed.into()));
+        let session_result = match client.unless_closed(run_session(&shared)).await {
+            Ok(session_result) => session_result,
+            Err(closed_error) => Err(closed_error.into()),
+        };
         {
             let mut state = shared.state();
             if let Some(member) = state.member.take() {
                 state.has_lost_progress |= member.group.has_uncommitted();
             }
             // A member that was evicted because its application hangs keeps reporting its lag.
-            if !is_evicted(&shared, &state) || state.is_closing {
+            let keeps_lag = is_evicted(&shared, &state) && !state.is_closing;
+            if !keeps_lag {
                 state.lags.clear();
             }
             // A commit that still waits for its result fails with the session.
             if state.commit_result.is_none() {
-                let failure = result.clone().err().unwrap_or(GroupFailure::Lost);
+                let failure = match &session_result {
+                    Ok(()) => GroupFailure::Lost,
+                    Err(failure) => failure.clone(),
+                };
                 state.commit_result = Some(Err(failure));
             }
             shared.application_wakeup.notify_one();
             if state.is_closing || client.has_reached(Stage::Draining) {
-                state.close_result = Some(result);
-                return shared.events.close();
+                state.close_result = Some(session_result);
+                shared.events.close();
+                return;
             }
         }
         tokio::select! {
@@ -63,19 +76,19 @@ async fn wait_to_rejoin(shared: &Shared) {
     }
 }
 
-/// Returns whether the application has not called for records for too long.
+/// Returns whether the application has exceeded `poll_interval_max`, so that the member must stay out of the group.
 fn is_evicted(shared: &Shared, state: &State) -> bool {
     shared.eviction_deadline(state).is_some_and(|deadline| deadline <= shared.now())
 }
 
 /// Takes part in the group for one session.
 async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
-    let lease = shared.positions.unprefixed_client().lease(shared.options.settings.lifetime).await;
-    let lease = lease.inspect_err(|error| shared.report_failure(error.clone().into()))?;
+    let lease_result = shared.positions.unprefixed_client().lease(shared.options.settings.lifetime).await;
+    let lease = lease_result.inspect_err(|error| shared.report_failure(error.clone().into()))?;
     shared.state().lags.clear();
     let manager = &shared.positions.manager;
     let topic = &shared.positions.topic;
-    // If the topic is unknown, `drive` reports that.
+    // If the topic is unknown, any count will do, because `drive` fails at once.
     let partition_count = manager.partitions(topic).unwrap_or(1);
     let memory_share = manager.memory_share(partition_count);
     let mut driver =
@@ -92,7 +105,7 @@ async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     result
 }
 
-/// The membership in the group under one lease.
+/// Drives the [`Group`] of one session, and executes its outputs.
 struct SessionDriver<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
@@ -109,35 +122,31 @@ struct ReaderHandle {
     resume: Arc<Notify>,
 }
 
-fn warn_of_idle_application(topic: &str) {
-    tracing::warn!("leaving the group of topic {topic}: the application has stopped calling for records");
-}
-
 impl SessionDriver<'_> {
     /// Joins the group, and feeds its state machine with inputs and timeouts until the session ends.
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
         let positions = &shared.positions;
-        let client = shared.positions.unprefixed_client();
+        let client = positions.unprefixed_client();
         let read_partition_count = || positions.manager.partitions(&positions.topic);
         let mut partition_count = read_partition_count()?;
         let mut next_input = None;
-        let mut is_leaving = false;
+        let mut is_being_evicted = false;
         let keys = positions.keys.clone();
         let session_id = self.lease.session().id();
         let group =
             Group::join(keys, session_id, shared.options.settings.clone(), partition_count, client.now());
         shared.state().member = Some(Member { group, lease: self.lease.clone() });
         // Set when a shutdown begins, which then waits until the member has left.
-        let mut release_guard = None;
+        let mut shutdown_guard = None;
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
-                let eviction_deadline = if is_leaving { None } else { shared.eviction_deadline(state) };
-                let Member { group, .. } = state.member.as_mut().expect("only this task removes it");
+                let eviction_deadline = if is_being_evicted { None } else { shared.eviction_deadline(state) };
+                let group = joined_group(state);
                 if eviction_deadline.is_some_and(|deadline| deadline <= client.now()) {
                     warn_of_idle_application(&positions.topic);
-                    is_leaving = true;
+                    is_being_evicted = true;
                     group.handle(client.now(), GroupInput::Leave);
                 }
                 match next_input.take() {
@@ -149,33 +158,26 @@ impl SessionDriver<'_> {
                     partition_count = new_partition_count;
                     group.handle(client.now(), GroupInput::Partitions(new_partition_count));
                 }
-                while let Some(output) = group.poll() {
-                    if let GroupOutput::Committed(transacted) = output {
-                        state.commit_result = Some(Ok(transacted));
-                    } else if let GroupOutput::Ended(result) = output {
-                        return result.map_err(session_failure);
-                    } else {
-                        if let GroupOutput::Stop(partition_number) = output {
-                            state.lags.remove(partition_number);
-                        }
-                        self.execute_output(output);
+                while let Some(output) = joined_group(state).poll() {
+                    if let ControlFlow::Break(session_result) = self.execute_output(output, state) {
+                        return session_result;
                     }
                 }
-                let next_check_at = client.now() + RETRY_DELAY;
-                let deadlines = [group.deadline(), eviction_deadline].into_iter().flatten();
+                let next_check_at = client.now() + PARTITION_COUNT_CHECK_INTERVAL;
+                let deadlines = [joined_group(state).deadline(), eviction_deadline].into_iter().flatten();
                 deadlines.fold(next_check_at, Ord::min)
             };
             shared.application_wakeup.notify_one();
             tokio::select! {
                 biased;
-                Some(joined) = self.tasks.join_next() => {
+                Some(join_result) = self.tasks.join_next() => {
                     // An aborted reader has no result.
-                    if let Ok(result) = joined {
-                        next_input = Some(result?);
+                    if let Ok(request_result) = join_result {
+                        next_input = Some(request_result?);
                     }
                 }
-                () = client.reached(Stage::Draining), if release_guard.is_none() => {
-                    release_guard = Some(client.begin_release());
+                () = client.reached(Stage::Draining), if shutdown_guard.is_none() => {
+                    shutdown_guard = Some(client.begin_release());
                     next_input = Some(GroupInput::Leave);
                 }
                 () = self.lease.expired() => {
@@ -187,8 +189,14 @@ impl SessionDriver<'_> {
         }
     }
 
-    fn execute_output(&mut self, output: GroupOutput) {
+    /// Executes an output of the group. Breaks with the result of the session if the group has ended.
+    fn execute_output(
+        &mut self,
+        output: GroupOutput,
+        state: &mut State,
+    ) -> ControlFlow<Result<(), GroupFailure>> {
         let shared = self.shared;
+        // The requests of this clone are still sent during a shutdown, so that the member can commit and leave.
         let session = self.lease.session().clone_for_release();
         match output {
             GroupOutput::Scan(scan) => {
@@ -200,10 +208,10 @@ impl SessionDriver<'_> {
                     session.transact_prefixed(&transaction).await.map(GroupInput::Transacted)
                 }));
             }
-            GroupOutput::Watch(range, after_index) => {
-                self.tasks.spawn(boxed(async move {
-                    Ok(poll_group_keys(session.client(), WatchPosition::new(range, after_index)).await)
-                }));
+            GroupOutput::Watch(key_range, after_index) => {
+                let watch_position = WatchPosition::new(key_range, after_index);
+                self.tasks
+                    .spawn(boxed(async move { Ok(poll_group_keys(session.client(), watch_position).await) }));
             }
             GroupOutput::Start { number: partition_number, token: fencing_token, position } => {
                 let resume = Arc::default();
@@ -224,14 +232,26 @@ impl SessionDriver<'_> {
                 }
             }
             GroupOutput::Stop(partition_number) => {
+                state.lags.remove(partition_number);
                 if let Some(reader) = self.readers.remove(&partition_number) {
                     reader.task.abort();
                 }
                 shared.events.send(GroupEvent::Lost(partition_number));
             }
-            GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("`drive` handles these"),
+            GroupOutput::Committed(transacted) => state.commit_result = Some(Ok(transacted)),
+            GroupOutput::Ended(result) => return ControlFlow::Break(result.map_err(session_failure)),
         }
+        ControlFlow::Continue(())
     }
+}
+
+/// Returns the group of the current session, even if its lease may have expired.
+fn joined_group(state: &mut State) -> &mut Group {
+    &mut state.member.as_mut().expect("only this task removes it").group
+}
+
+fn warn_of_idle_application(topic: &str) {
+    tracing::warn!("leaving the group of topic {topic}: the application has stopped calling for records");
 }
 
 /// Returns the failure for a group that has ended with an error. `LeaseLost` means that the member was removed.
@@ -239,7 +259,7 @@ fn session_failure(error: ClientError) -> GroupFailure {
     if error == ClientError::LeaseLost { GroupFailure::Lost } else { error.into() }
 }
 
-/// Sends one long poll for changes of the group's keys. After a failure, it waits and reports `None`.
+/// Sends one long poll for changes of the group's keys. After a failure, this waits and returns `Watched(None)`.
 async fn poll_group_keys(client: &Client, mut position: WatchPosition) -> GroupInput {
     let changes = client.poll_changes(&mut position).await.ok();
     if changes.is_none() {

@@ -79,34 +79,35 @@ pub struct GroupConsumer {
     shared: Arc<Shared>,
     /// The task that takes part in the group protocol.
     task: AbortHandle,
-    /// Whether the last call for records has returned some.
+    /// Whether the last call of `next` has returned records. `finish` resets it.
     last_call_had_records: bool,
     /// The offset after the last returned records; `None` once they are all finished, committed or requeued.
     unfinished_end_offset: Option<Offset>,
 }
 
-/// What a call for records does when the member has reached the end of all of its partitions.
+/// What `receive` does when the member has reached the end of all of its partitions.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum AtEnd {
     Wait,
     Return,
 }
 
-/// Marks a call for records as in progress until it is dropped.
-struct PollGuard<'a>(&'a Shared);
+/// Suspends the `poll_interval_max` timer while the application waits for records. Dropping it restarts the timer.
+struct PollGuard<'a> {
+    shared: &'a Shared,
+}
 
 impl PollGuard<'_> {
     fn begin(shared: &Shared) -> PollGuard<'_> {
-        // Without this time, the member has no eviction deadline.
         shared.state().last_polled_at = None;
-        PollGuard(shared)
+        PollGuard { shared }
     }
 }
 
 impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
-        self.0.state().last_polled_at = Some(self.0.now());
-        self.0.task_wakeup.notify_one();
+        self.shared.state().last_polled_at = Some(self.shared.now());
+        self.shared.task_wakeup.notify_one();
     }
 }
 
@@ -171,7 +172,8 @@ impl GroupConsumer {
 
     /// Marks the records of the previous call as processed, and waits for the next records.
     ///
-    /// Each call returns consecutive records of one partition, at most [`records_max`](GroupOptions::records_max). This method is cancel safe.
+    /// Each call returns consecutive records of one partition, at most [`records_max`](GroupOptions::records_max).
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -198,7 +200,7 @@ impl GroupConsumer {
     async fn receive(&mut self, at_end: AtEnd) -> Result<Option<GroupRecords>, GroupFailure> {
         self.shared.check_open().await?;
         if let Some(Member { group, .. }) = &mut self.shared.state().member {
-            // After a partial finish or commit, the remaining records are delivered again.
+            // After a partial finish or commit, `put_back` requeues the remaining records, so that they are delivered again.
             let had_unfinished_records = group.has_work();
             group.put_back();
             let has_requeued_rest = had_unfinished_records && !group.has_work();
@@ -240,9 +242,10 @@ impl GroupConsumer {
         self.shared.task_wakeup.notify_one();
     }
 
-    /// Records a loss of progress if the application finishes records whose partition the member has lost.
+    /// Sets `has_lost_progress` if the application finishes records whose partition the member has lost.
     fn detect_lost_progress(&self, state: &mut State) {
-        if self.unfinished_end_offset.is_some() && !state.has_work() {
+        // The group forgets the unfinished records of a partition that it loses.
+        if self.unfinished_end_offset.is_some() && !state.has_unfinished_records() {
             state.has_lost_progress = true;
         }
     }
@@ -257,9 +260,11 @@ impl GroupConsumer {
         self.shared.state().group().is_some_and(|group| group.reads(partition_number, records.token))
     }
 
-    /// Returns the lag of each partition that the member has read: the number of committed records that it has not returned yet.
+    /// Returns the lag of each partition that the member has read, by partition number.
     ///
-    /// The ends of the partitions can be a few seconds old. The metric `rivven_group_lag_records` has the sum. A member
+    /// The lag is the number of records below the high watermark that the member has not returned yet.
+    ///
+    /// The high watermarks can be a few seconds old. The metric `rivven_group_lag_records` has the sum. A member
     /// that `poll_interval_max` has evicted keeps its last lag.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<u32, u64> {
@@ -307,13 +312,13 @@ impl GroupConsumer {
         self.commit_up_to(Some(offset), changes).await
     }
 
-    /// Commits the last returned records before `offset`, or all of them if that is `None`.
+    /// Commits the last returned records before `before_offset`, or all of them if it is `None`.
     async fn commit_up_to(
         &mut self,
-        offset: Option<Offset>,
+        before_offset: Option<Offset>,
         changes: Transaction,
     ) -> Result<Transacted, GroupFailure> {
-        // The commit adds a condition and an operation of its own.
+        // The commit adds a condition and an operation of its own. `then` and `otherwise` are the two branches of operations.
         let is_too_large = changes.then.len() >= OPERATIONS_MAX || changes.conditions.len() >= OPERATIONS_MAX;
         if is_too_large || !changes.otherwise.is_empty() {
             return Err(GroupFailure::Unfit);
@@ -321,9 +326,10 @@ impl GroupConsumer {
         let shared = &self.shared;
         let last_call_had_records = self.last_call_had_records;
         shared.check_open().await?;
-        let namespace = &shared.positions.manager.client().namespace;
+        // The namespace adds the client's key prefix to the transaction, and removes it from the result.
+        let namespace = &shared.client().namespace;
         let mut prefixed_changes = namespace.transaction(changes);
-        let commit_start = shared.wait_for(|state| {
+        let try_begin_commit = |state: &mut State| {
             let Some(Member { group, .. }) = &mut state.member else {
                 return Poll::Ready(Err(GroupFailure::Lost));
             };
@@ -331,27 +337,27 @@ impl GroupConsumer {
             if group.is_committing() {
                 return Poll::Pending;
             }
-            // The group no longer has unfinished records once the member has lost their partition.
-            let has_lost_records = group.has_work() != last_call_had_records;
-            if has_lost_records {
+            // The group forgets its unfinished records when the member loses their partition.
+            let group_has_unfinished_records = group.has_work();
+            if group_has_unfinished_records != last_call_had_records {
                 return Poll::Ready(Err(GroupFailure::Lost));
             }
             state.commit_result = None;
             let changes = core::mem::take(&mut prefixed_changes);
-            match offset {
+            match before_offset {
                 Some(offset) => group.commit_before(shared.now(), offset, changes),
                 None => group.handle(shared.now(), GroupInput::Commit(changes)),
             }
             shared.task_wakeup.notify_one();
             Poll::Ready(Ok(()))
-        });
-        commit_start.await?;
-        let transacted = shared.wait_for(|state| take_if_set(&mut state.commit_result)).await?;
-        let covers_all_records = match (offset, self.unfinished_end_offset) {
-            (Some(offset), Some(end_offset)) => end_offset <= offset,
-            _ => true,
         };
-        if transacted.is_met && covers_all_records {
+        shared.wait_for(try_begin_commit).await?;
+        let transacted = shared.wait_for(|state| take_if_set(&mut state.commit_result)).await?;
+        let leaves_unfinished_records = match (before_offset, self.unfinished_end_offset) {
+            (Some(offset), Some(end_offset)) => offset < end_offset,
+            (None, _) | (_, None) => false,
+        };
+        if transacted.is_met && !leaves_unfinished_records {
             self.unfinished_end_offset = None;
         }
         Ok(namespace.transacted(transacted))
@@ -379,12 +385,10 @@ impl GroupConsumer {
     ///
     /// Fails if processed records could not be committed. The next owners then receive the uncommitted records again.
     pub async fn close(self) -> Result<(), GroupFailure> {
-        // An error if an earlier session has ended with processed records that it had not committed.
         let earlier_sessions_result = {
             let mut state = self.shared.state();
-            let is_closed = self.shared.positions.manager.client().has_reached(Stage::Draining);
-            let failure = if is_closed { ClientError::Closed.into() } else { GroupFailure::Lost };
-            let earlier_sessions_result = if state.has_lost_progress { Err(failure) } else { Ok(()) };
+            let earlier_sessions_result = self.check_no_lost_progress(&state);
+            // Between two sessions, there is no group to leave.
             if state.member.is_none() {
                 return earlier_sessions_result;
             }
@@ -394,6 +398,15 @@ impl GroupConsumer {
         };
         self.shared.wait_for(|state| take_if_set(&mut state.close_result)).await?;
         earlier_sessions_result
+    }
+
+    /// Fails if an earlier session has ended with processed records that it had not committed.
+    fn check_no_lost_progress(&self, state: &State) -> Result<(), GroupFailure> {
+        if !state.has_lost_progress {
+            return Ok(());
+        }
+        let is_shutting_down = self.shared.client().has_reached(Stage::Draining);
+        Err(if is_shutting_down { ClientError::Closed.into() } else { GroupFailure::Lost })
     }
 }
 
@@ -405,7 +418,7 @@ fn poll_records(
     state: &mut State,
     at_end: AtEnd,
 ) -> Poll<Result<Option<GroupRecords>, GroupFailure>> {
-    if shared.positions.manager.client().has_reached(Stage::Draining) {
+    if shared.client().has_reached(Stage::Draining) {
         return Poll::Ready(Err(ClientError::Closed.into()));
     }
     if let Some(failure) = state.unreported_failure.take() {
@@ -421,16 +434,19 @@ fn poll_records(
     }
     state.has_lost_progress = false;
     if let Some(GroupRecords { position, .. }) = &records {
-        let partition = position.partition().number;
-        state.lags.on_delivered(partition, position.offset());
-        state.delivered_positions.insert(partition, position.clone());
+        let partition_number = position.partition().number;
+        state.lags.on_delivered(partition_number, position.offset());
+        state.delivered_positions.insert(partition_number, position.clone());
     }
     Poll::Ready(Ok(records))
 }
 
 /// Takes a result that the member's task sets.
 fn take_if_set<T>(result: &mut Option<T>) -> Poll<T> {
-    result.take().map_or(Poll::Pending, Poll::Ready)
+    match result.take() {
+        Some(value) => Poll::Ready(value),
+        None => Poll::Pending,
+    }
 }
 
 impl Drop for GroupConsumer {

@@ -8,8 +8,11 @@ use crate::base::id::LogIndex;
 use crate::client::{GroupSettings, RecordPosition};
 use crate::quic::BoxFuture;
 
+const DEFAULT_RECORDS_MAX: usize = 500;
+
 /// Looks up the application's position, given the number of a partition and the member's fencing token.
-type Lookup = dyn Fn(u32, LogIndex) -> BoxFuture<Result<Option<RecordPosition>, String>> + Send + Sync;
+type PositionLookup =
+    dyn Fn(u32, LogIndex) -> BoxFuture<Result<Option<RecordPosition>, String>> + Send + Sync;
 
 /// The configuration for [`GroupConsumer::join_with`](crate::GroupConsumer::join_with).
 ///
@@ -27,14 +30,16 @@ pub struct GroupOptions {
     /// A member that exceeds it commits its processed records and leaves the group. It rejoins at its next call.
     #[doc(alias = "max_poll_interval")]
     pub poll_interval_max: Option<Duration>,
-    /// Whether it is an error that unread records of the group were deleted, by retention or by a client. Defaults to `false`.
+    /// Whether the member stops reading a partition whose unread records were deleted. Defaults to `false`.
     ///
-    /// By default, the member reports an event and continues at the start of the log. With this option, it reads no more of that
-    /// partition until the group's position is [reset](crate::client::GroupPositions::store), or the one that the application
-    /// [supplies](Self::with_positions). In a partition without a position, all deleted records count as unread.
+    /// Retention and clients can delete records. By default, the member then reports an event and continues at the start of the
+    /// log. With this option, it reports an error until the group's position is [reset](crate::client::GroupPositions::store),
+    /// or the application [supplies](Self::with_positions) another one. In a partition without a position, all deleted records
+    /// count as unread.
     #[doc(alias = "auto_offset_reset")]
     pub stops_at_deletion: bool,
-    pub(super) position_lookup: Option<Arc<Lookup>>,
+    /// The callback that was passed to [`with_positions`](Self::with_positions).
+    pub(super) position_lookup: Option<Arc<PositionLookup>>,
 }
 
 impl GroupOptions {
@@ -60,9 +65,9 @@ impl GroupOptions {
         F: Future<Output = Result<Option<RecordPosition>, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let boxed_lookup = move |partition, fencing_token| -> BoxFuture<_> {
-            let position = lookup(partition, fencing_token);
-            Box::pin(async move { position.await.map_err(|error| error.to_string()) })
+        let boxed_lookup = move |partition_number, fencing_token| -> BoxFuture<_> {
+            let position_future = lookup(partition_number, fencing_token);
+            Box::pin(async move { position_future.await.map_err(|error| error.to_string()) })
         };
         GroupOptions { position_lookup: Some(Arc::new(boxed_lookup)), ..self }
     }
@@ -78,7 +83,7 @@ impl From<GroupSettings> for GroupOptions {
     fn from(settings: GroupSettings) -> GroupOptions {
         GroupOptions {
             settings,
-            records_max: 500,
+            records_max: DEFAULT_RECORDS_MAX,
             poll_interval_max: None,
             stops_at_deletion: false,
             position_lookup: None,
@@ -88,9 +93,11 @@ impl From<GroupSettings> for GroupOptions {
 
 impl fmt::Debug for GroupOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut debug = f.debug_struct("GroupOptions");
-        debug.field("settings", &self.settings).field("records_max", &self.records_max);
-        debug.field("poll_interval_max", &self.poll_interval_max);
-        debug.field("stops_at_deletion", &self.stops_at_deletion).finish_non_exhaustive()
+        f.debug_struct("GroupOptions")
+            .field("settings", &self.settings)
+            .field("records_max", &self.records_max)
+            .field("poll_interval_max", &self.poll_interval_max)
+            .field("stops_at_deletion", &self.stops_at_deletion)
+            .finish_non_exhaustive()
     }
 }

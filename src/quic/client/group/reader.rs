@@ -16,18 +16,21 @@ use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::client::budget::MemoryShare;
 use crate::quic::client::consumer::{ConsumeFailure, Consumer, ProbeOutcome};
 
-/// Time for which a node holds the read of a partition without new records.
+/// Time for which the leader waits for new records once the reader is at the end of the partition (a long poll).
 const IDLE_FETCH_WAIT: Duration = Duration::from_secs(20);
-/// Delay after a failure, and between two checks of the end of a partition whose records wait for the application.
+/// Time for which the leader waits for the record that validates the position.
+const VALIDATION_FETCH_WAIT: Duration = Duration::from_secs(4);
+/// Delay after a failed read or lookup.
 const RETRY_DELAY: Duration = Duration::from_secs(4);
+/// Delay before each request for the high watermark while the reader waits, and the timeout for that request.
+const LAG_REFRESH_INTERVAL: Duration = Duration::from_secs(4);
 /// Delay while a new leader does not know the high watermark.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct PartitionReader {
     pub(super) shared: Arc<Shared>,
-    /// The number of the partition.
     pub(super) partition_number: u32,
-    /// The fencing token of the member's ownership.
+    /// Identifies the member's current ownership of the partition.
     pub(super) fencing_token: LogIndex,
     pub(super) memory_share: MemoryShare,
 }
@@ -35,16 +38,14 @@ pub(super) struct PartitionReader {
 impl PartitionReader {
     /// Reads from the group's position on, and waits for `resume` after each batch.
     ///
-    /// This never returns. `T` is the result of the other tasks in the same `JoinSet`.
+    /// This never returns. `T` only lets it share a `JoinSet` with tasks that do.
     pub(super) async fn run<T>(self, committed_position: Option<RecordPosition>, resume: Arc<Notify>) -> T {
         let supplied_position = self.look_up_position().await;
         let delivered_position = self.shared.state().delivered_positions.get(&self.partition_number).cloned();
         // This member may have delivered records beyond the committed position in an earlier session.
         if supplied_position.is_none()
             && let Some(delivered_position) = delivered_position
-            && committed_position
-                .as_ref()
-                .is_none_or(|committed_position| committed_position.offset() < delivered_position.offset())
+            && is_beyond_committed(&delivered_position, committed_position.as_ref())
         {
             self.check_delivered_records(delivered_position).await;
         }
@@ -56,13 +57,14 @@ impl PartitionReader {
             let resume_offset = consumer.position().map(RecordPosition::offset);
             let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
-                // Even a read that does not wait for records can wait long for memory.
+                // A read that does not wait for records may have a backlog and wait long for memory, while the lag grows.
                 if fetch_wait.is_zero() {
                     self.track_lag_during(resume_offset, read).await
                 } else {
                     read.await
                 }
             };
+            // The memory stays reserved until this iteration ends.
             let (records, _reservation) = match result {
                 Ok(records_and_reservation) => records_and_reservation,
                 Err(failure) => {
@@ -79,21 +81,24 @@ impl PartitionReader {
                 Some(position) if consumer.is_checked() => position,
                 // The position is not validated yet, so there is nothing to report.
                 Some(_) | None => {
-                    fetch_wait = RETRY_DELAY;
+                    fetch_wait = VALIDATION_FETCH_WAIT;
                     continue;
                 }
             };
             fetch_wait = if has_records { Duration::ZERO } else { IDLE_FETCH_WAIT };
             {
                 let mut state = self.shared.state();
-                let next_offset =
-                    records.first().map_or(position.offset(), |first_record| first_record.offset);
+                let next_offset = match records.first() {
+                    Some(first_record) => first_record.offset,
+                    None => position.offset(),
+                };
                 let high_watermark = consumer.high_watermark().max(position.offset());
                 state.lags.on_read(self.partition_number, next_offset, high_watermark);
                 let batch = GroupRecords { records, position: position.clone(), token: self.fencing_token };
                 self.shared.handle_input(&mut state, GroupInput::Read(batch));
             }
             if has_records {
+                // `on_read` has already given the lag its offset.
                 self.track_lag_during(None, resume.notified()).await;
             }
         }
@@ -101,22 +106,26 @@ impl PartitionReader {
 
     /// Awaits a future, and keeps the lag up to date meanwhile.
     ///
-    /// `first_offset` is the offset at which reading will begin. It matters only before the first read.
-    async fn track_lag_during<T>(&self, first_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
+    /// `resume_offset` is the offset at which reading will begin, or `None` for the start of the log. It matters only before the
+    /// first read.
+    async fn track_lag_during<T>(&self, resume_offset: Option<Offset>, future: impl Future<Output = T>) -> T {
         let track_lag = async {
             loop {
-                sleep(RETRY_DELAY).await;
-                // This future is large, and a member can have thousands of readers.
-                let offsets = Box::pin(async { self.new_consumer(None).offsets().await });
-                if let Ok(Ok(log_offsets)) = timeout(RETRY_DELAY, offsets).await {
-                    let first_offset =
-                        first_offset.map_or(log_offsets.start, |offset| offset.max(log_offsets.start));
-                    self.shared.state().lags.on_high_watermark(
-                        self.partition_number,
-                        first_offset,
-                        log_offsets.high_watermark,
-                    );
-                }
+                sleep(LAG_REFRESH_INTERVAL).await;
+                // The box keeps this large future out of the reader's own, of which a member can have thousands.
+                let fetch_offsets = Box::pin(async { self.new_consumer(None).offsets().await });
+                let Ok(Ok(log_offsets)) = timeout(LAG_REFRESH_INTERVAL, fetch_offsets).await else {
+                    continue;
+                };
+                let start_offset = match resume_offset {
+                    Some(offset) => offset.max(log_offsets.start),
+                    None => log_offsets.start,
+                };
+                self.shared.state().lags.on_high_watermark(
+                    self.partition_number,
+                    start_offset,
+                    log_offsets.high_watermark,
+                );
             }
         };
         tokio::select! {
@@ -126,6 +135,7 @@ impl PartitionReader {
         }
     }
 
+    /// Creates a consumer at `position`, or at the start of the log if it is `None`.
     fn new_consumer(&self, position: Option<RecordPosition>) -> Consumer {
         let manager = self.shared.positions.manager.clone();
         let topic = &self.shared.positions.topic;
@@ -139,7 +149,7 @@ impl PartitionReader {
     fn start_of_unread_log(&self) -> StartAt {
         if self.shared.options.stops_at_deletion {
             // Unlike `Earliest`, offset 0 fails if records were deleted.
-            StartAt::Offset(Offset::default())
+            StartAt::Offset(Offset::new(0))
         } else {
             StartAt::Earliest
         }
@@ -150,18 +160,18 @@ impl PartitionReader {
         let lookup = Arc::clone(self.shared.options.position_lookup.as_ref()?);
         let partition_number = self.partition_number;
         loop {
-            // A task of its own turns a panic into an error.
             let lookup = Arc::clone(&lookup);
             let fencing_token = self.fencing_token;
+            // A task of its own turns a panic into an error. The set aborts the task if the reader is aborted.
             let mut task_set = tokio::task::JoinSet::new();
             task_set.spawn(async move { lookup(partition_number, fencing_token).await });
-            let reason = match task_set.join_next().await? {
+            let reason = match task_set.join_next().await.expect("the set has a task") {
                 Ok(Ok(Some(position))) if position.partition().number != partition_number => {
                     format!("it belongs to partition {}", position.partition().number)
                 }
                 Ok(Ok(position)) => return position,
                 Ok(Err(reason)) => reason,
-                Err(error) => error.to_string(),
+                Err(join_error) => join_error.to_string(),
             };
             self.shared.report_failure(GroupFailure::Lookup { number: partition_number, reason });
             sleep(RETRY_DELAY).await;
@@ -204,8 +214,8 @@ impl PartitionReader {
             matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
         let must_stop = (has_diverged && shared.options.settings.stops_at_difference)
             || (is_out_of_range && shared.options.stops_at_deletion);
-        let skip_cause = if must_stop { None } else { consumer.skip_to_valid() };
-        let Some(discontinuity) = skip_cause else {
+        let skipped_discontinuity = if must_stop { None } else { consumer.skip_to_valid() };
+        let Some(discontinuity) = skipped_discontinuity else {
             shared.report_failure(GroupFailure::Partition { number: partition_number, failure });
             return false;
         };
@@ -216,4 +226,9 @@ impl PartitionReader {
         shared.events.send(GroupEvent::WentOn(partition_number, discontinuity));
         true
     }
+}
+
+/// Returns whether `position` is after the group's committed position, or the group has committed nothing.
+fn is_beyond_committed(position: &RecordPosition, committed_position: Option<&RecordPosition>) -> bool {
+    committed_position.is_none_or(|committed| committed.offset() < position.offset())
 }

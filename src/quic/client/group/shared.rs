@@ -15,6 +15,7 @@ use crate::base::primitives::lock;
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::client::{Group, GroupInput, RecordPosition};
+use crate::quic::client::Client;
 use crate::quic::client::events::Events;
 use crate::quic::client::group_positions::GroupPositions;
 use crate::quic::client::lease::Lease;
@@ -58,7 +59,7 @@ pub(super) struct Member {
 
 impl State {
     /// Returns whether the application has unfinished records of a partition that the member still owns.
-    pub(super) fn has_work(&self) -> bool {
+    pub(super) fn has_unfinished_records(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.group.has_work())
     }
 
@@ -75,13 +76,17 @@ impl Shared {
         lock(&self.state)
     }
 
+    pub(super) fn client(&self) -> &Client {
+        self.positions.manager.client()
+    }
+
     pub(super) fn now(&self) -> Instant {
-        self.positions.manager.client().now()
+        self.client().now()
     }
 
     /// Fails once the client shuts down, which makes the member leave its group.
     pub(super) async fn check_open(&self) -> Result<(), GroupFailure> {
-        Ok(self.positions.manager.client().fail_if_reached(Stage::Draining).await?)
+        Ok(self.client().fail_if_reached(Stage::Draining).await?)
     }
 
     /// Returns the time at which the member is evicted, unless the application calls for records.

@@ -135,8 +135,7 @@ impl Writer {
         let smallest_batch_bytes = 1;
         let question = Question::Admits(self.settings.acks, smallest_batch_bytes);
         let request_deadline = self.target.manager.client().now() + PROBE_TIMEOUT;
-        let mut request =
-            LeaderRequest::begin(&self.target, ExpectedLog::default(), question, request_deadline);
+        let mut request = LeaderRequest::begin(&self.target, ExpectedLog::ANY, question, request_deadline);
         let result = match request.wait(&self.target, PROBE_TIMEOUT).await {
             Ok(()) => request.into_outcome().result,
             Err(unanswered) => Err(unanswered),
