@@ -56,29 +56,29 @@ macro_rules! method {
 // A default method would silently replace the application's.
 #[deny(clippy::missing_trait_methods)]
 impl<'a> Application for Erased<'a> {
-    type Machine = Machine<'a>;
+    type Machine = ErasedMachine<'a>;
     /// `None` before the first call of the client.
     type Memory = Option<Box<dyn DynMemory<'a> + 'a>>;
 
     untyped_methods!(self => self.0);
 
-    fn machine(&self) -> Machine<'a> {
+    fn machine(&self) -> ErasedMachine<'a> {
         self.0.machine()
     }
 
-    fn machine_of(&self, release: u16) -> Machine<'a> {
+    fn machine_of(&self, release: u16) -> ErasedMachine<'a> {
         self.0.machine_of(release)
     }
 
-    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>> {
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<ErasedMachine<'a>> {
         self.0.machine_on(release, disk)
     }
 
-    fn impostor(&self) -> Option<Machine<'a>> {
+    fn impostor(&self) -> Option<ErasedMachine<'a>> {
         self.0.impostor()
     }
 
-    fn check(&self, machine: &Machine<'a>) -> Result<(), String> {
+    fn check(&self, machine: &ErasedMachine<'a>) -> Result<(), String> {
         machine.get_ref().0.check()
     }
 
@@ -94,29 +94,29 @@ impl<'a> Application for Erased<'a> {
 /// The dyn-compatible form of [`Application`].
 trait DynApplication<'a> {
     untyped_methods!(self);
-    fn machine(&self) -> Machine<'a>;
-    fn machine_of(&self, release: u16) -> Machine<'a>;
-    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>>;
-    fn impostor(&self) -> Option<Machine<'a>>;
+    fn machine(&self) -> ErasedMachine<'a>;
+    fn machine_of(&self, release: u16) -> ErasedMachine<'a>;
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<ErasedMachine<'a>>;
+    fn impostor(&self) -> Option<ErasedMachine<'a>>;
     fn new_memory(&self) -> Box<dyn DynMemory<'a> + 'a>;
 }
 
 impl<'a, A: Application + 'a> DynApplication<'a> for Rc<A> {
     untyped_methods!(self => **self);
 
-    fn machine(&self) -> Machine<'a> {
+    fn machine(&self) -> ErasedMachine<'a> {
         erase_machine(self, A::machine(self))
     }
 
-    fn machine_of(&self, release: u16) -> Machine<'a> {
+    fn machine_of(&self, release: u16) -> ErasedMachine<'a> {
         erase_machine(self, A::machine_of(self, release))
     }
 
-    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Machine<'a>> {
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<ErasedMachine<'a>> {
         Ok(erase_machine(self, A::machine_on(self, release, disk)?))
     }
 
-    fn impostor(&self) -> Option<Machine<'a>> {
+    fn impostor(&self) -> Option<ErasedMachine<'a>> {
         Some(erase_machine(self, A::impostor(self)?))
     }
 
@@ -132,9 +132,9 @@ struct WithApp<A, T> {
     value: T,
 }
 
-type Machine<'a> = IndirectMachine<CheckedMachine<'a>>;
+type ErasedMachine<'a> = IndirectMachine<CheckedMachine<'a>>;
 
-fn erase_machine<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> Machine<'a> {
+fn erase_machine<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> ErasedMachine<'a> {
     IndirectMachine::new(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
 }
 

@@ -73,13 +73,13 @@ pub struct Counts {
 pub struct History {
     operations: Vec<Operation>,
     /// Index of each call in `operations`.
-    position_by_ticket: SortedMap<Ticket, usize>,
+    operation_indexes: SortedMap<Ticket, usize>,
 }
 
 impl History {
     /// Records a call.
     pub fn call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
-        self.position_by_ticket.insert(ticket, self.operations.len());
+        self.operation_indexes.insert(ticket, self.operations.len());
         let returned = None;
         let outcome = Outcome::Unknown;
         self.operations.push(Operation { ticket, call, called_ns: now_ns, returned_ns: returned, outcome });
@@ -87,8 +87,8 @@ impl History {
 
     /// Records the outcome of a call.
     pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
-        let Some(position) = self.position_by_ticket.get(&ticket) else { return };
-        let operation = &mut self.operations[*position];
+        let Some(operation_index) = self.operation_indexes.get(&ticket) else { return };
+        let operation = &mut self.operations[*operation_index];
         operation.returned_ns = Some(now_ns);
         operation.outcome = outcome;
     }
@@ -100,7 +100,7 @@ impl History {
 
     /// Returns the call with this ticket.
     pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
-        self.position_by_ticket.get(&ticket).map(|position| &self.operations[*position])
+        self.operation_indexes.get(&ticket).map(|operation_index| &self.operations[*operation_index])
     }
 
     /// Counts the calls by outcome.

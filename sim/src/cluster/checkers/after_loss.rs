@@ -28,10 +28,10 @@ impl AfterLoss {
 
     /// Checks an answer to a client that watches keys.
     pub fn check_watch(&self, watched: &Watched) -> Verdict {
-        let Watched { watch, after, changes, .. } = watched;
+        let Watched { watch_id, after, changes, .. } = watched;
         if self.spans_loss(*after, changes.until) {
             let description =
-                format!("watch {watch} goes on from index {after}, before a loss, to {}", changes.until);
+                format!("watch {watch_id} goes on from index {after}, before a loss, to {}", changes.until);
             return broken(Rule::Watches, description);
         }
         Ok(())
@@ -62,7 +62,7 @@ mod tests {
             let known = LogIndex::new(known);
             let at = LogIndex::new(at);
             let changes = Changes { changes: Vec::new(), until: at };
-            let watched = Watched { watch: 1, range: Range::all(), after: known, changes };
+            let watched = Watched { watch_id: 1, range: Range::all(), after: known, changes };
             assert_eq!(checker.check_watch(&watched).is_ok(), checker.check_session(known, at).is_ok());
             checker.check_session(known, at).is_ok()
         };

@@ -20,7 +20,7 @@ const BOOTSTRAP_TIMEOUT_MS: u64 = 5000;
 impl Checkers {
     /// Checks the outcome of a call that has just ended.
     pub fn on_call(&mut self, report: CallReport) {
-        let began_at = Duration::from_nanos(report.began);
+        let began_at = Duration::from_nanos(report.began_ns);
         let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
         if !period.contains(&began_at) || !period.contains(&self.now) {
             return;

@@ -14,7 +14,7 @@ use super::{Rule, Verdict, broken};
 #[derive(Clone, Debug)]
 pub struct Watched {
     /// Number of the watch, unique in the run.
-    pub watch: u64,
+    pub watch_id: u64,
     /// The keys.
     pub range: Range,
     /// Index up to which the client had all changes before.
@@ -88,13 +88,13 @@ impl Watches {
     /// Compares all answers with the changes of the log, which was read up to `last_read_index`.
     pub fn check(&self, changes: &[Change<Entry>], last_read_index: LogIndex) -> Verdict {
         let mut watch_positions: SortedMap<u64, LogIndex> = SortedMap::new();
-        for Watched { watch, range, after, changes: received } in &self.responses {
-            let previous_position = watch_positions.insert(*watch, received.until);
+        for Watched { watch_id, range, after, changes: received } in &self.responses {
+            let previous_position = watch_positions.insert(*watch_id, received.until);
             if received.until < *after
                 || previous_position.is_some_and(|previous_position| previous_position != *after)
             {
                 let description = format!(
-                    "watch {watch} goes on after {after:?}, up to {}, and was at {previous_position:?}",
+                    "watch {watch_id} goes on after {after:?}, up to {}, and was at {previous_position:?}",
                     received.until
                 );
                 return broken(Rule::Watches, description);
@@ -111,7 +111,7 @@ impl Watches {
             if !is_as_expected {
                 let expected: Vec<&Change<Entry>> = expected.collect();
                 let description = format!(
-                    "watch {watch} of {range:?} got {received:?} after {after}, the log has {expected:?}"
+                    "watch {watch_id} of {range:?} got {received:?} after {after}, the log has {expected:?}"
                 );
                 return broken(Rule::Watches, description);
             }
@@ -141,7 +141,7 @@ mod tests {
                 |change: &&Change<Entry>| received.contains(&change.at.value()) && change.key != "b";
             let changes = log.iter().filter(is_received).cloned().collect();
             checker.record_response(Watched {
-                watch: 1,
+                watch_id: 1,
                 range: Range::prefix("a"),
                 after: LogIndex::new(*after),
                 changes: Changes { changes, until: LogIndex::new(*until) },

@@ -111,7 +111,7 @@ impl Actor {
         failure: Option<String>,
         may_follow_suspension: bool,
     ) {
-        let report = CallReport { began: began_ns, node: self.node, needs, failure, may_follow_suspension };
+        let report = CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension };
         self.report(WorkloadEvent::Called(report));
     }
 

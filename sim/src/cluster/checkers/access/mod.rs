@@ -61,7 +61,7 @@ struct ProcessState {
     /// Commit index at the end of its last step.
     commit_index: LogIndex,
     /// Applied index at the end of its last step.
-    applied: LogIndex,
+    applied_index: LogIndex,
     /// The nodes whose removal this node has applied.
     removed_nodes: BTreeSet<NodeId>,
     /// Unanswered requests of named clients and of removed nodes.
@@ -95,7 +95,7 @@ struct PendingRequest {
     /// Why the node had to refuse it when it arrived.
     denial_reason: Option<String>,
     /// Index that the node had applied when the request arrived.
-    applied: LogIndex,
+    applied_index: LogIndex,
 }
 
 impl AccessControl {
@@ -103,10 +103,10 @@ impl AccessControl {
         self.nodes.remove(&node);
     }
 
-    pub fn on_drained(&mut self, node: u64, commit_index: LogIndex, applied: LogIndex) {
+    pub fn on_drained(&mut self, node: u64, commit_index: LogIndex, applied_index: LogIndex) {
         let process = self.nodes.entry(node).or_default();
         process.commit_index = commit_index;
-        process.applied = applied;
+        process.applied_index = applied_index;
     }
 
     /// Continues with the policy in the log of the only survivor.
@@ -151,9 +151,9 @@ impl AccessControl {
     }
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
-    fn may_be_suspended(&self, applied: LogIndex, programs_client: &Principal) -> bool {
+    fn may_be_suspended(&self, applied_index: LogIndex, programs_client: &Principal) -> bool {
         let PolicyVersion { mut model, first_undecided_change } =
-            self.policy_at(applied.min(self.cluster_commit_index));
+            self.policy_at(applied_index.min(self.cluster_commit_index));
         let required_grants = grants_of_programs();
         if model.denies_any_of(programs_client, &required_grants) {
             return true;
@@ -177,7 +177,7 @@ impl AccessControl {
         };
         pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME)
             && has_denial(reply)
-            && self.may_be_suspended(pending.applied, &pending.sender.principal)
+            && self.may_be_suspended(pending.applied_index, &pending.sender.principal)
     }
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
@@ -218,10 +218,12 @@ impl AccessControl {
         if is_repeated || !is_checked {
             return;
         }
-        let mut pending = PendingRequest { applied: process.applied, ..PendingRequest::of(sender, request) };
+        let mut pending =
+            PendingRequest { applied_index: process.applied_index, ..PendingRequest::of(sender, request) };
         // The needs of a request with a log index are checked at that index, and those of an exchange one by one below.
-        let are_needs_checked_later = pending.is_checked_at_index || pending.exchange_session.is_some();
-        let permissions: &[Permission] = if are_needs_checked_later { &[] } else { &pending.permissions };
+        let are_permissions_checked_later = pending.is_checked_at_index || pending.exchange_session.is_some();
+        let permissions: &[Permission] =
+            if are_permissions_checked_later { &[] } else { &pending.permissions };
         pending.denial_reason = if !is_sender_removed {
             self.denial_reason(commit_index, &sender, permissions)
         } else if is_open_to_removed_nodes(request) {
@@ -278,7 +280,7 @@ impl AccessControl {
             pending.ends_session && pending.session.is_some_and(|id| !self.session_owners.contains_key(&id));
         if are_programs_denied
             && !ends_ownerless_session
-            && !self.may_be_suspended(pending.applied, &pending.sender.principal)
+            && !self.may_be_suspended(pending.applied_index, &pending.sender.principal)
         {
             return violation("the client has the permission".to_owned());
         }
@@ -296,9 +298,9 @@ impl AccessControl {
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
         } else if pending.is_checked_at_index
-            && let Reply::Answer { applied, .. } = reply
+            && let Reply::Answer { applied: applied_index, .. } = reply
         {
-            *applied
+            *applied_index
         } else {
             return Ok(());
         };
@@ -431,7 +433,7 @@ impl PendingRequest {
             is_checked_at_index,
             is_proposal,
             denial_reason: None,
-            applied: LogIndex::default(),
+            applied_index: LogIndex::default(),
         }
     }
 }

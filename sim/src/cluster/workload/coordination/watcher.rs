@@ -45,12 +45,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
             Some(Ok(changes)) => {
                 let range = keys.range_in_store(range.clone());
                 let changes = keys.changes_in_store(changes);
-                actor.observe(Observation::Watched(Watched {
-                    watch: watch_id,
-                    range,
-                    after: position,
-                    changes,
-                }));
+                actor.observe(Observation::Watched(Watched { watch_id, range, after: position, changes }));
             }
             Some(Err(ClientError::Refused(_))) => {
                 let range = keys.range_in_store(range);
@@ -66,12 +61,7 @@ pub(super) async fn watch(actor: &Actor, client: &Client, watch_id: u64) {
             None if watch.after() > position => {
                 let range = keys.range_in_store(range.clone());
                 let changes = Changes { until: watch.after(), changes: Vec::new() };
-                actor.observe(Observation::Watched(Watched {
-                    watch: watch_id,
-                    range,
-                    after: position,
-                    changes,
-                }));
+                actor.observe(Observation::Watched(Watched { watch_id, range, after: position, changes }));
             }
             None => {}
         }
@@ -116,7 +106,7 @@ async fn replay_history(actor: &Actor, keys: &Keys, watch_id: u64) {
                 let range = keys.range_in_store(range);
                 let changes = keys.changes_in_store(changes);
                 return actor.observe(Observation::Watched(Watched {
-                    watch: watch_id,
+                    watch_id,
                     range,
                     after: position,
                     changes,
