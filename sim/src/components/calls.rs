@@ -7,8 +7,8 @@
 //! * A session gives each sequence number to one command. A command that is too large is never sent.
 //! * An outcome that the client does not wait for has no effect.
 //! * A retry follows a backoff, unless it has a new sequence number or was redirected to another node.
-//! * A request has a further attempt in flight only after the previous one has been *silent*: without an outcome for
-//!   `SILENCE_TIMEOUT`, or less for a renewal. A command outside a session never has a further attempt in flight.
+//! * A request has a second attempt in flight only after the previous one has been *silent*: without an outcome for
+//!   `SILENCE_TIMEOUT`, or less for a renewal. A command outside a session never has a second attempt in flight.
 
 use core::time::Duration;
 
@@ -19,7 +19,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Rejection, Reply, Request};
 use rivven_cluster::raft::Position;
 use rivven_cluster::rng::{Seed, Stream};
-use rivven_cluster::session::{LIFETIMES, Proposal, Ticket};
+use rivven_cluster::session::{LIFETIMES, Proposal};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
@@ -31,12 +31,16 @@ use crate::kit::runtime::panics::caught;
 const STEP_COUNT: u64 = 400;
 /// Number of addresses that the client starts with.
 const INITIAL_ADDRESS_COUNT: u64 = 3;
-const TIMEOUT_MILLIS_MAX: u64 = 3000;
+/// Upper bound of the timeouts of most requests.
+const SHORT_TIMEOUT_MILLIS_MAX: u64 = 3000;
 /// Upper bound of the long timeouts, which outlast two silent attempts.
 const LONG_TIMEOUT_MILLIS_MAX: u64 = 30_000;
 /// Time without an answer after which the client also tries another node.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
+/// Longest time that the client may wait before it retries a silent attempt.
 const BACKOFF_MAX: Duration = Duration::from_millis(60);
+/// A renewal is silent after the session's lifetime divided by this, so that there is time to retry it.
+const RENEWAL_SILENCE_DIVISOR: u32 = 4;
 /// Sequence number that marks the renewal of a session.
 const RENEWAL_SEQUENCE: u64 = 0;
 /// Length of a command that fits into no request.
@@ -70,7 +74,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         request_ids_by_sequence: SortedMap::new(),
     };
     let violation = caught(|| world.run()).err();
-    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
@@ -79,7 +83,7 @@ struct World {
     marks: MarkCounts,
     now: Instant,
     client: ClientMachine,
-    /// The session that was opened last.
+    /// The session that was opened last. The ID of a session is a log index.
     newest_session: LogIndex,
     session_lifetimes: SortedMap<LogIndex, Duration>,
     /// The requests that have neither completed nor been cancelled, by ID.
@@ -105,8 +109,7 @@ enum RequestKind {
 /// The model of a request that has not completed.
 struct PendingRequest {
     kind: RequestKind,
-    /// The deadline of the request.
-    until: Instant,
+    deadline: Instant,
     /// Number of the attempt whose outcome the client waits for. `None` between attempts.
     awaited_attempt: Option<u64>,
     /// Time at which the awaited attempt counts as silent. `None` if it never does.
@@ -115,22 +118,19 @@ struct PendingRequest {
     silent_attempts: Vec<u64>,
     /// Time by which another attempt must follow a silent one.
     retry_deadline: Option<Instant>,
-    /// Destination of the last attempt.
     last_destination: Option<PeerName>,
     /// Time of the last outcome that calls for a backoff.
     backoff_started_at: Option<Instant>,
     /// Whether an attempt has ended without revealing if it was applied.
     may_be_applied: bool,
-    /// The reply to the last attempt that has an outcome.
+    /// The reply in the last outcome, or `None` if there was no outcome or it was a transport failure.
     last_reply: Option<Reply>,
 }
 
 #[derive(Clone, Copy)]
 struct Attempt {
-    /// ID of the request.
-    id: u64,
-    /// Number of the attempt.
-    attempt: u64,
+    request_id: u64,
+    number: u64,
     kind: RequestKind,
 }
 
@@ -139,6 +139,14 @@ impl PendingRequest {
     fn accepts_outcome_of(&self, attempt: u64, completes_request: bool) -> bool {
         let completes_late = completes_request && self.silent_attempts.contains(&attempt);
         self.awaited_attempt == Some(attempt) || completes_late
+    }
+
+    /// Returns whether the client may retry at once: it was redirected to another node, or it takes a new sequence number.
+    fn may_skip_backoff(&self, outcome: &Result<Reply, Failure>) -> bool {
+        if let Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) = outcome {
+            return *address != self.last_destination;
+        }
+        *outcome == Ok(Reply::Expired)
     }
 }
 
@@ -150,18 +158,22 @@ impl World {
                 0..10 => self.start_request(step),
                 10 => self.cancel_recent_request(step),
                 11..32 if !self.attempts_in_flight.is_empty() => self.deliver_random_outcome(),
-                _ => {
-                    // A rare long delay exceeds `SILENCE_TIMEOUT`.
-                    let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
-                    let millis = self.rng.below(millis_max);
-                    self.advance_millis(millis);
-                }
+                _ => self.advance_random_time(),
             }
         }
+        // Let all deadlines pass.
         self.advance_millis(LONG_TIMEOUT_MILLIS_MAX);
         assert_eq!(self.client.deadline(), None, "a timer outlasts its request");
     }
 
+    fn advance_random_time(&mut self) {
+        // A rare long delay can exceed `SILENCE_TIMEOUT`.
+        let millis_max = if self.rng.chance(1, 100) { 8000 } else { 60 };
+        let millis = self.rng.below(millis_max);
+        self.advance_millis(millis);
+    }
+
+    /// Cancels the ID of one of the last ten steps, which need not belong to a pending request.
     fn cancel_recent_request(&mut self, step: u64) {
         let id = step.saturating_sub(self.rng.below(10));
         self.pending_requests.remove(&id);
@@ -169,7 +181,8 @@ impl World {
     }
 
     fn start_request(&mut self, id: u64) {
-        let millis_max = if self.rng.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { TIMEOUT_MILLIS_MAX };
+        let millis_max =
+            if self.rng.chance(1, 4) { LONG_TIMEOUT_MILLIS_MAX } else { SHORT_TIMEOUT_MILLIS_MAX };
         let deadline = self.now + Duration::from_millis(self.rng.below(millis_max));
         let uses_previous_session = self.rng.chance(1, 4);
         let session = if uses_previous_session {
@@ -198,7 +211,7 @@ impl World {
             id,
             PendingRequest {
                 kind,
-                until: deadline,
+                deadline,
                 awaited_attempt: None,
                 silent_at: None,
                 silent_attempts: Vec::new(),
@@ -215,7 +228,7 @@ impl World {
     fn deliver_random_outcome(&mut self) {
         let index = below(&mut self.rng, self.attempts_in_flight.len());
         let is_duplicated = self.rng.chance(1, 8);
-        let Attempt { id, attempt, kind } = if is_duplicated {
+        let Attempt { request_id: id, number: attempt, kind } = if is_duplicated {
             self.attempts_in_flight[index]
         } else {
             self.attempts_in_flight.swap_remove(index)
@@ -229,7 +242,7 @@ impl World {
             && pending.accepts_outcome_of(attempt, completes_request)
         {
             let is_late = pending.awaited_attempt != Some(attempt);
-            self.marks.add(Mark::Late, u64::from(is_late));
+            self.marks.add_if(Mark::Late, is_late);
             if completes_request {
                 pending.silent_attempts.clear();
                 pending.retry_deadline = None;
@@ -237,18 +250,19 @@ impl World {
             pending.awaited_attempt = None;
             pending.last_reply = outcome.clone().ok();
             pending.may_be_applied |= matches!(outcome, Ok(Reply::Unknown) | Err(Failure::Lost(_)));
-            let is_redirect = matches!(
-                &outcome,
-                Ok(Reply::Rejected(Rejection::NotLeader { address, .. })) if *address != pending.last_destination
-            );
-            if !is_redirect && outcome != Ok(Reply::Expired) {
+            if !pending.may_skip_backoff(&outcome) {
                 pending.backoff_started_at = Some(self.now);
             }
-            return self.handle(ClientInput::Answered { id, attempt, outcome });
+            self.handle(ClientInput::Answered { id, attempt, outcome });
+        } else {
+            self.check_stale_outcome(ClientInput::Answered { id, attempt, outcome });
         }
-        // The client does not wait for this outcome, so it must neither produce an output nor change its timer.
+    }
+
+    /// Delivers an outcome that the client does not wait for. It must neither produce an output nor change the timer.
+    fn check_stale_outcome(&mut self, input: ClientInput) {
         let timer_before = self.client.deadline();
-        self.client.handle(self.now, ClientInput::Answered { id, attempt, outcome });
+        self.client.handle(self.now, input);
         assert_eq!(
             (self.client.poll(), self.client.deadline()),
             (None, timer_before),
@@ -258,7 +272,7 @@ impl World {
     }
 
     fn random_outcome(&mut self, kind: RequestKind) -> Result<Reply, Failure> {
-        // The address is that of a known node, or of one further node.
+        // The client did not start with the highest of these addresses.
         let random_address = address(self.rng.below(INITIAL_ADDRESS_COUNT + 1));
         Ok(match self.rng.below(22) {
             0 => return Err(Failure::NotSent(format!("{random_address} is unreachable"))),
@@ -306,12 +320,12 @@ impl World {
             self.marks.add(Mark::Silent, 1);
         }
         assert!(
-            self.pending_requests.values().all(|pending| self.now < pending.until),
+            self.pending_requests.values().all(|pending| self.now < pending.deadline),
             "a request outlasts its deadline"
         );
     }
 
-    /// Finds the attempts that have become silent. These may have been applied.
+    /// Records the awaited attempts that have become silent. Their commands may have been applied.
     fn record_silent_attempts(&mut self) {
         for pending in self.pending_requests.values_mut() {
             if pending.silent_at.is_some_and(|at| at <= self.now)
@@ -327,15 +341,16 @@ impl World {
 
     /// Returns how long the first attempt of a request may be silent, or `None` if it waits until its deadline.
     fn silence_timeout_of(&self, request: &Request) -> Option<Duration> {
-        // A renewal must succeed well within the lifetime.
-        if let Request::Propose(Proposal::Once {
-            ticket: Ticket { session, number: RENEWAL_SEQUENCE, .. },
-            ..
-        }) = request
+        let Request::Propose(proposal) = request else { return Some(SILENCE_TIMEOUT) };
+        if let Proposal::Once { ticket, .. } = proposal
+            && ticket.number == RENEWAL_SEQUENCE
         {
-            return self.session_lifetimes.get(session).map(|lifetime| SILENCE_TIMEOUT.min(*lifetime / 4));
+            // A session that was never opened has no lifetime.
+            let lifetime = *self.session_lifetimes.get(&ticket.session)?;
+            return Some(SILENCE_TIMEOUT.min(lifetime / RENEWAL_SILENCE_DIVISOR));
         }
-        if matches!(request, Request::Propose(Proposal::Command(_))) { None } else { Some(SILENCE_TIMEOUT) }
+        // A command outside a session cannot be deduplicated, so it must not be sent twice.
+        if matches!(proposal, Proposal::Command(_)) { None } else { Some(SILENCE_TIMEOUT) }
     }
 
     fn handle(&mut self, input: ClientInput) {
@@ -359,8 +374,8 @@ impl World {
         let silence_timeout = self.silence_timeout_of(request);
         let pending = self.pending_requests.get_mut(&id).expect("only a pending request is sent");
         // The timeout doubles with each silent attempt.
-        pending.silent_at =
-            silence_timeout.map(|timeout| self.now + timeout * (1 << pending.silent_attempts.len()));
+        let timeout_factor = 1 << pending.silent_attempts.len();
+        pending.silent_at = silence_timeout.map(|timeout| self.now + timeout * timeout_factor);
         assert_eq!(pending.awaited_attempt, None, "request {id} has two attempts in flight");
         pending.awaited_attempt = Some(attempt);
         assert!(
@@ -378,25 +393,27 @@ impl World {
             && let Request::Propose(Proposal::Once { ticket, command }) = request
         {
             assert!(command.len() < OVERSIZED_COMMAND_BYTES, "command {id} is too large to be sent");
-            match self.request_ids_by_sequence.insert((ticket.session, ticket.number), id) {
-                // A retry must use the same sequence number, and no other command may use it.
-                Some(first_request_id) => assert_eq!(first_request_id, id, "two commands share {ticket:?}"),
+            // A retry must use the same sequence number, and no other command may use it.
+            let previous_id = self.request_ids_by_sequence.insert((ticket.session, ticket.number), id);
+            match previous_id {
+                Some(previous_id) => assert_eq!(previous_id, id, "two commands share {ticket:?}"),
                 None => assert!(!pending.may_be_applied, "command {id} may be applied under two numbers"),
             }
-            self.marks.add(Mark::Retried, u64::from(pending.may_be_applied));
+            self.marks.add_if(Mark::Retried, pending.may_be_applied);
         }
-        self.attempts_in_flight.push(Attempt { id, attempt, kind: pending.kind });
+        self.attempts_in_flight.push(Attempt { request_id: id, number: attempt, kind: pending.kind });
     }
 
     fn on_done(&mut self, id: u64, result: &Result<Reply, ClientError>) {
         let pending = self.pending_requests.remove(&id).expect("only a pending request completes");
         let is_command = matches!(pending.kind, RequestKind::Command | RequestKind::SessionCommand);
+        // An attempt that is still in flight may be applied too.
         let may_be_applied = pending.may_be_applied || pending.awaited_attempt.is_some();
         match result {
             Ok(reply) => {
                 assert_eq!(Some(reply), pending.last_reply.as_ref(), "request {id} ends with another reply");
                 assert!(!matches!(reply, Reply::Rejected(_) | Reply::Unknown), "{reply:?} is no success");
-                self.marks.add(Mark::Applied, u64::from(is_command && *reply != Reply::Expired));
+                self.marks.add_if(Mark::Applied, is_command && *reply != Reply::Expired);
             }
             Err(ClientError::SessionExpired) => self.marks.add(Mark::Expired, 1),
             Err(ClientError::Unknown(_)) => {

@@ -76,6 +76,11 @@ impl MarkCounts {
         *self.0.entry(mark.into()).or_default() += count;
     }
 
+    /// Counts a mark once if the condition holds. The mark is listed in either case.
+    fn add_if(&mut self, mark: impl Into<&'static str>, condition: bool) {
+        self.add(mark, condition.into());
+    }
+
     /// Lists these marks even if they were not reached.
     fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> MarkCounts {
         for mark in marks.iter() {

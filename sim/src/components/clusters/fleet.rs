@@ -17,42 +17,43 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 
 use super::history::History;
-use super::host::{HOST_COUNT, Installation, Link, RecoveryCommand, address};
+use super::host::{HOST_COUNT, HostNumber, Installation, Link, RecoveryCommand, address};
 use super::journal::Journal;
+use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver, Processes, Work};
 use crate::kit::runtime::choice::pick;
 
 /// Time that a message, a connection or a write takes.
 const LATENCY: Duration = Duration::from_millis(40);
-/// Lowest feature level at which a message has the lineage of its sender.
+/// Lowest feature level at which a message carries the lineage (cluster ID and generation) of its sender.
 const LINEAGE_IN_MESSAGES_LEVEL: u16 = 7;
 
 pub(super) struct Fleet {
     pub(super) rng: Stream,
-    /// What is installed on each host. In this struct, each `u64` is the number of a host.
-    pub(super) installations: SortedMap<u64, Installation>,
-    pub(super) processes: Processes<u64, Journal>,
-    /// The links of each running process, by the name that it has dialed.
-    pub(super) links: SortedMap<u64, SortedMap<PeerName, Link>>,
+    /// What is installed on each host, whether or not it runs.
+    pub(super) installations: SortedMap<HostNumber, Installation>,
+    pub(super) processes: Processes<HostNumber, Journal>,
+    /// The links of each running process, by the name that it has dialed. A stopped host has no entry.
+    pub(super) links: SortedMap<HostNumber, SortedMap<PeerName, Link>>,
     /// The host to which each name resolves.
-    pub(super) dns: SortedMap<PeerName, u64>,
+    pub(super) dns: SortedMap<PeerName, HostNumber>,
     /// The hosts on one side of a network partition.
-    pub(super) isolated_hosts: BTreeSet<u64>,
+    pub(super) isolated_hosts: BTreeSet<HostNumber>,
     /// The checker of the safety rules.
     pub(super) history: History,
     pub(super) replies: SortedMap<RequestId, Reply>,
-    /// Whether nodes that run on no host have sent messages.
+    /// Whether messages of *strangers*, nodes that run on no host, were injected.
     pub(super) has_injected_strangers: bool,
     /// Whether the transport tells a recipient the lineage of each sender, as QUIC does in its streams.
     ///
     /// Below [`LINEAGE_IN_MESSAGES_LEVEL`], it does so regardless of this flag.
     sends_lineage_in_streams: bool,
     /// The lineage that each process names in its streams.
-    stream_lineages: SortedMap<u64, Lineage>,
-    /// The last proposed command. A command is one byte, which counts up so that no command is proposed twice.
+    stream_lineages: SortedMap<HostNumber, Lineage>,
+    /// The last proposed command. Commands are consecutive one-byte numbers, so none is proposed twice.
     last_command: u8,
     /// The host that is sampled more often than the others.
-    favored_host: u64,
+    favored_host: HostNumber,
     verbose: bool,
 }
 
@@ -76,7 +77,7 @@ impl Fleet {
         }
     }
 
-    pub(super) fn print_event(&self, host: u64, text: fmt::Arguments<'_>) {
+    pub(super) fn print_event(&self, host: HostNumber, text: fmt::Arguments<'_>) {
         if self.verbose {
             println!("{} host {host}: {text}", self.processes.now);
         }
@@ -86,41 +87,53 @@ impl Fleet {
         pick(&mut self.rng, items).clone()
     }
 
-    /// Draws a host. It is often the same one, so that several steps concern it.
-    pub(super) fn random_host(&mut self) -> u64 {
+    /// Draws a host. It is often the favored one, so that several actions hit the same host.
+    pub(super) fn random_host(&mut self) -> HostNumber {
         if self.rng.chance(2, 5) { self.favored_host } else { self.rng.between(1, HOST_COUNT + 1) }
     }
 
-    /// Draws the ID of an installed node, or sometimes any low one.
+    /// Draws the ID of an installed node, or sometimes a low ID that no node need have.
     pub(super) fn random_node_id(&mut self) -> NodeId {
         let mut candidates: Vec<NodeId> =
             self.installations.values().map(|installation| installation.config.id).collect();
-        // The node on the favorite host counts twice.
-        candidates
-            .extend(self.installations.get(&self.favored_host).map(|installation| installation.config.id));
-        candidates.extend(NodeId::new(self.rng.between(1, 12)));
+        // The node on the favored host counts twice.
+        if let Some(installation) = self.installations.get(&self.favored_host) {
+            candidates.push(installation.config.id);
+        }
+        candidates.push(node_id(self.rng.between(1, 12)));
         self.pick(&candidates)
     }
 
-    pub(super) fn node(&self, host: u64) -> &NodeMachine<Journal> {
+    pub(super) fn node(&self, host: HostNumber) -> &NodeMachine<Journal> {
         self.processes.node(host)
     }
 
-    pub(super) fn is_running(&self, host: u64) -> bool {
+    pub(super) fn is_running(&self, host: HostNumber) -> bool {
         self.links.contains_key(&host)
     }
 
-    pub(super) fn running_hosts(&self) -> Vec<u64> {
+    pub(super) fn running_hosts(&self) -> Vec<HostNumber> {
         self.links.keys().copied().collect()
     }
 
-    /// Returns the hosts whose running nodes have this lineage, or are to join it.
-    pub(super) fn hosts_with_lineage(&self, lineage: Lineage) -> Vec<u64> {
-        let lineage_of = |host: u64| self.node(host).lineage().or(self.installations[&host].expected_lineage);
+    /// Returns the hosts whose nodes lead, and have committed an entry in their terms.
+    pub(super) fn leader_hosts(&self) -> Vec<HostNumber> {
+        self.processes.leaders()
+    }
+
+    /// Returns whether the node on `host` has an established link to `peer_host`.
+    pub(super) fn is_linked(&self, host: HostNumber, peer_host: HostNumber) -> bool {
+        self.links[&host].values().any(|link| *link == Link::Up(peer_host))
+    }
+
+    /// Returns the hosts whose running nodes have this lineage, or are configured to join it.
+    pub(super) fn hosts_with_lineage(&self, lineage: Lineage) -> Vec<HostNumber> {
+        let lineage_of =
+            |host: HostNumber| self.node(host).lineage().or(self.installations[&host].expected_lineage);
         self.running_hosts().into_iter().filter(|host| lineage_of(*host) == Some(lineage)).collect()
     }
 
-    /// Recovers the disk of a member, or replaces it with its restored backup. Does nothing if the node has no cluster.
+    /// Makes a member the only node of a new generation of its cluster. Does nothing if the node has no cluster.
     ///
     /// With `is_independent`, the new generation gets a cluster ID of its own.
     pub(super) fn begin_generation(
@@ -129,31 +142,37 @@ impl Fleet {
         recovery_command: RecoveryCommand,
         is_independent: bool,
     ) {
-        let node_id = installation.config.id;
+        let id = installation.config.id;
         let wall_clock = self.processes.wall_clock();
         let durable = installation.disk.recover().expect("memory does not fail");
-        if durable.standing.cluster().is_none() {
+        let formation_state = &durable.standing;
+        if formation_state.cluster().is_none() {
             return;
         }
         let cluster_id_seed = is_independent.then(|| Seed::new(self.rng.draw()));
-        if recovery_command == RecoveryCommand::Recover {
-            let plan = match cluster_id_seed {
-                Some(seed) => durable.survive_independently(node_id, wall_clock, seed),
-                None => durable.survive_at(node_id, wall_clock),
-            };
-            let batch = plan.expect("a member can be recovered").batch;
-            installation.disk.write(&batch).expect("memory does not fail");
-            return;
+        match recovery_command {
+            RecoveryCommand::Recover => {
+                let forced_recovery = match cluster_id_seed {
+                    Some(seed) => durable.survive_independently(id, wall_clock, seed),
+                    None => durable.survive_at(id, wall_clock),
+                };
+                let batch = forced_recovery.expect("a member can be recovered").batch;
+                installation.disk.write(&batch).expect("memory does not fail");
+            }
+            RecoveryCommand::Restore => {
+                let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: id };
+                let mut file = Vec::new();
+                backup::back_up(&mut installation.disk, &owner, &mut file)
+                    .expect("a member can be backed up");
+                installation.disk = MemoryStorage::default();
+                let mut backup =
+                    Backup::open(&file[..], &owner).expect("the backup is intact").at(wall_clock);
+                if let Some(seed) = cluster_id_seed {
+                    backup = backup.independent(seed);
+                }
+                backup.restore(&mut installation.disk).expect("an intact backup can be restored");
+            }
         }
-        let owner = Owner { cluster: "sim".parse().expect("a valid name"), node: node_id };
-        let mut file = Vec::new();
-        backup::back_up(&mut installation.disk, &owner, &mut file).expect("a member can be backed up");
-        installation.disk = MemoryStorage::default();
-        let mut backup = Backup::open(&file[..], &owner).expect("the backup is intact").at(wall_clock);
-        if let Some(seed) = cluster_id_seed {
-            backup = backup.independent(seed);
-        }
-        backup.restore(&mut installation.disk).expect("an intact backup can be restored");
     }
 
     pub(super) fn reset_dns(&mut self) {
@@ -161,7 +180,7 @@ impl Fleet {
     }
 
     /// Replaces what is installed on a host, and starts it.
-    pub(super) fn install(&mut self, host: u64, mut installation: Installation) {
+    pub(super) fn install(&mut self, host: HostNumber, mut installation: Installation) {
         self.stop(host);
         let durable = installation.disk.recover().expect("memory does not fail");
         let config = installation.config.clone();
@@ -177,14 +196,8 @@ impl Fleet {
         let mut options = StartOptions::default();
         options.lineage = installation.expected_lineage;
         self.installations.insert(host, installation);
-        match NodeMachine::start_with(
-            &options,
-            config,
-            Seed::new(self.rng.draw()),
-            durable,
-            binary,
-            self.processes.now,
-        ) {
+        let seed = Seed::new(self.rng.draw());
+        match NodeMachine::start_with(&options, config, seed, durable, binary, self.processes.now) {
             Ok(node) => {
                 self.history.check_state(&node);
                 self.processes.start(host, node);
@@ -193,31 +206,33 @@ impl Fleet {
             }
             Err(error) => {
                 self.print_event(host, format_args!("{error}"));
+                // A wrong setting or binary may prevent a start, but the node's own state must not.
                 assert!(error.needs_correction(), "a node has written an inconsistent state: {error}");
             }
         }
     }
 
-    pub(super) fn stop(&mut self, host: u64) {
+    pub(super) fn stop(&mut self, host: HostNumber) {
         if let Some(process) = self.processes.running.remove(&host) {
             self.history.check_state(&process.machine);
         }
         self.links.remove(&host);
         self.stream_lineages.remove(&host);
-        let links = self.links.values_mut().flat_map(|links| links.values_mut());
-        for link in links.filter(|link| **link == Link::Up(host)) {
-            *link = Link::Dialing;
+        for link in self.links.values_mut().flat_map(SortedMap::values_mut) {
+            if *link == Link::Up(host) {
+                *link = Link::Dialing;
+            }
         }
     }
 
-    pub(super) fn send_request(&mut self, host: u64, caller: Caller, request: Request) -> RequestId {
+    pub(super) fn send_request(&mut self, host: HostNumber, caller: Caller, request: Request) -> RequestId {
         self.print_event(host, format_args!("{caller:?} asks: {request:?}"));
         let input = self.processes.request(host, caller, request);
         self.handle_and_drain(host, input);
         self.processes.last_request_id
     }
 
-    pub(super) fn propose(&mut self, host: u64) -> RequestId {
+    pub(super) fn propose(&mut self, host: HostNumber) -> RequestId {
         self.last_command += 1;
         self.send_request(
             host,
@@ -239,7 +254,8 @@ impl Fleet {
         }
     }
 
-    fn update_links(&mut self, host: u64) {
+    /// Applies the current DNS records, processes and network partition to a host's links, and reports changes to its node.
+    fn update_links(&mut self, host: HostNumber) {
         let mut changes = Vec::new();
         for (name, link) in &self.links[&host] {
             let next_link = self.next_link_state(host, name, *link);
@@ -263,59 +279,64 @@ impl Fleet {
     }
 
     /// Returns the next state of a link. A connection outlasts the DNS record that it was made with.
-    fn next_link_state(&self, host: u64, name: &PeerName, link: Link) -> Link {
-        let peer_host =
-            if let Link::Up(peer_host) = link { Some(peer_host) } else { self.dns.get(name).copied() };
-        let Some(peer_host) = peer_host else { return Link::Down };
+    fn next_link_state(&self, host: HostNumber, name: &PeerName, link: Link) -> Link {
+        let destination = match link {
+            Link::Up(peer_host) => Some(peer_host),
+            Link::Dialing | Link::Down => self.dns.get(name).copied(),
+        };
+        let Some(peer_host) = destination else { return Link::Down };
         let is_on_same_side = self.isolated_hosts.contains(&peer_host) == self.isolated_hosts.contains(&host);
         if self.is_running(peer_host) && is_on_same_side { Link::Up(peer_host) } else { Link::Down }
     }
 
-    /// Sends a message over the first link that has the recipient's address or node ID, even if it leads into another cluster.
-    fn send_message(&mut self, host: u64, to: &Peer, message: &OpaqueMessage) {
-        let peer_host = self.links[&host].iter().find_map(|(name, link)| {
-            let Link::Up(peer_host) = *link else { return None };
+    /// Returns where the first link with the recipient's address or node ID leads, even if that is in another cluster.
+    fn route(&self, host: HostNumber, to: &Peer) -> Option<HostNumber> {
+        for (name, link) in &self.links[&host] {
+            let Link::Up(peer_host) = *link else { continue };
             let is_recipient = match to {
                 Peer::Address(address) => address == name,
-                Peer::Node(node) => *node == self.node(peer_host).id(),
+                Peer::Node(id) => *id == self.node(peer_host).id(),
             };
-            is_recipient.then_some(peer_host)
-        });
-        let Some(peer_host) = peer_host else { return };
+            if is_recipient {
+                return Some(peer_host);
+            }
+        }
+        None
+    }
+
+    fn send_message(&mut self, host: HostNumber, to: &Peer, message: &OpaqueMessage) {
+        let Some(peer_host) = self.route(host, to) else { return };
         let sender = self.node(host);
         let includes_lineage =
             self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
         // The message passes through its encoding, as on a real network.
-        let input =
-            NodeInput::message(sender.id(), OpaqueMessage::decode(&message.encode()).expect("it is intact"));
+        let received_message = OpaqueMessage::decode(&message.encode()).expect("it is intact");
+        let message_input = NodeInput::message(sender.id(), received_message);
         let sender_lineage = if includes_lineage { self.stream_lineages.get(&host).copied() } else { None };
-        self.processes.schedule(
-            peer_host,
-            LATENCY,
-            Work::Input(self.sender_lineage_input(peer_host, sender_lineage)),
-        );
-        self.processes.schedule(peer_host, LATENCY, Work::Input(input));
+        let lineage_input = self.sender_lineage_input(peer_host, sender_lineage);
+        self.processes.schedule(peer_host, LATENCY, Work::Input(lineage_input));
+        self.processes.schedule(peer_host, LATENCY, Work::Input(message_input));
     }
 
     /// Returns the input that tells the node on `host` the lineage of the sender of its next message.
-    fn sender_lineage_input(&self, host: u64, sender_lineage: Option<Lineage>) -> NodeInput {
-        let node_id = self.node(host).id();
-        Input::peer_lineage(node_id, sender_lineage).into()
+    fn sender_lineage_input(&self, host: HostNumber, sender_lineage: Option<Lineage>) -> NodeInput {
+        let recipient = self.node(host).id();
+        Input::peer_lineage(recipient, sender_lineage).into()
     }
 
     /// Passes a message without a lineage to a node at once.
-    pub(super) fn inject(&mut self, host: u64, from: NodeId, message: Message) {
+    pub(super) fn inject(&mut self, host: HostNumber, from: NodeId, message: Message) {
         self.processes.handle(host, self.sender_lineage_input(host, None));
         self.handle_and_drain(host, NodeInput::message(from, message.into()));
     }
 
     /// Returns whether several hosts have this ID.
-    pub(super) fn is_id_duplicated(&self, node_id: NodeId) -> bool {
-        self.installations.values().filter(|installation| installation.config.id == node_id).count() > 1
+    pub(super) fn is_id_duplicated(&self, id: NodeId) -> bool {
+        self.installations.values().filter(|installation| installation.config.id == id).count() > 1
     }
 
-    /// Answers a lookup of a node's gossip address. Only the lookup of a name can return a loopback address.
-    fn answer_gossip_lookup(&mut self, host: u64, name: PeerName) {
+    /// Answers a DNS lookup of a node's gossip address. Only a host name, not an IP address, can resolve to a loopback address.
+    fn answer_gossip_lookup(&mut self, host: HostNumber, name: PeerName) {
         // The answer is a random subset of an IPv4, an IPv6, a wildcard and a loopback address.
         let address_texts = ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "127.0.1.1:1"];
         let all_addresses =
@@ -334,15 +355,17 @@ impl Fleet {
 }
 
 impl Driver for Fleet {
-    type Host = u64;
+    type Host = HostNumber;
     type Machine = Journal;
 
-    fn processes(&mut self) -> &mut Processes<u64, Journal> {
+    fn processes(&mut self) -> &mut Processes<HostNumber, Journal> {
         &mut self.processes
     }
 
-    fn poll(&mut self, host: u64) -> Option<NodeOutput> {
-        self.processes.running.get_mut(&host)?.machine.poll_observed(|output| {
+    /// Polls a node, and checks each bootstrap state that it writes. A `NodeOutput` hides its writes, so they are observed here.
+    fn poll(&mut self, host: HostNumber) -> Option<NodeOutput> {
+        let process = self.processes.running.get_mut(&host)?;
+        process.machine.poll_observed(|output| {
             if let Output::Write(WriteBatch { standing: Some(formation_state), .. }) = output {
                 self.history.check_formation_state(&self.installations[&host], formation_state);
             }
@@ -350,7 +373,7 @@ impl Driver for Fleet {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
-    fn handle_output(&mut self, host: u64, output: NodeOutput) {
+    fn handle_output(&mut self, host: HostNumber, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => self.send_message(host, &to, &message),
             NodeOutput::Dial(name) => {
@@ -384,11 +407,11 @@ impl Driver for Fleet {
         }
     }
 
-    fn run_task(&mut self, host: u64, task: StoreTask) -> NodeInput {
+    fn run_task(&mut self, host: HostNumber, task: StoreTask) -> NodeInput {
         task.run(&mut self.installations.get_mut(&host).expect("a process has a host").disk)
     }
 }
 
-fn correct_dns_records() -> SortedMap<PeerName, u64> {
+fn correct_dns_records() -> SortedMap<PeerName, HostNumber> {
     (1..=HOST_COUNT).map(|host| (address(host), host)).collect()
 }

@@ -1,4 +1,4 @@
-//! Heals the network, and checks the liveness rules. The configurations stay as wrong as they are.
+//! Heals the network, and checks the liveness rules. Mistakes in the nodes' configurations are not corrected.
 
 use std::collections::BTreeSet;
 
@@ -6,17 +6,23 @@ use rivven_cluster::formation::VoterSet;
 use rivven_cluster::node::{Rejection, Reply};
 
 use super::fleet::Fleet;
-use super::host::{Link, address};
+use super::host::{HostNumber, address};
 use super::marks::Mark;
 use super::requests::is_revoked;
 
 /// Number of times that the rules are checked before a violation counts.
 const ATTEMPTS_MAX: usize = 20;
+/// Time that the nodes get to reconnect before the first check.
+const RECONNECT_MILLIS: u64 = 3000;
+/// Time that a leader gets to commit a command.
+const COMMIT_TIMEOUT_MILLIS: u64 = 2000;
+/// Version of the state machine in a cluster that has recorded none.
+const DEFAULT_VERSION: u16 = 1;
 
 pub(super) fn heal(fleet: &mut Fleet) {
     fleet.isolated_hosts.clear();
     fleet.reset_dns();
-    fleet.run_for_millis(3000);
+    fleet.run_for_millis(RECONNECT_MILLIS);
     let mut violation = None;
     for _ in 0..ATTEMPTS_MAX {
         violation = probe_leaders(fleet).or_else(|| find_member_violation(fleet));
@@ -27,18 +33,20 @@ pub(super) fn heal(fleet: &mut Fleet) {
     assert_eq!(violation, None, "a healed fleet makes progress");
 }
 
-/// Each leader commits a command, or yields to an older cluster. Of two connected clusters with different initial voters, at most one commits.
+/// Proposes a command to each leader, and returns a violation of these rules, if there is one:
 ///
-/// Returns the violation, if there is one.
+/// * Each leader commits its command, or yields to an older cluster.
+/// * Of two connected clusters with different initial voters, at most one commits.
 fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
     let proposals: Vec<_> =
-        fleet.processes.leaders().into_iter().map(|host| (host, fleet.propose(host))).collect();
-    fleet.run_for_millis(2000);
+        fleet.leader_hosts().into_iter().map(|host| (host, fleet.propose(host))).collect();
+    fleet.run_for_millis(COMMIT_TIMEOUT_MILLIS);
     let mut serving_leaders = Vec::new();
     for (host, request_id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
-        let version = process.machine.cluster_state().rules().map_or(1, |rules| rules.version);
-        let supports_version = fleet.installations[&host].binary.rules.versions().contains(&version);
+        let version_in_force =
+            process.machine.cluster_state().rules().map_or(DEFAULT_VERSION, |rules| rules.version);
+        let supports_version = fleet.installations[&host].binary.rules.versions().contains(&version_in_force);
         match fleet.replies.get(&request_id) {
             Some(Reply::Done { .. }) => {
                 fleet.history.marks.add(Mark::Served, 1);
@@ -52,31 +60,38 @@ fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
             reply => return Some(format!("the leader on host {host} replies {reply:?}")),
         }
     }
-    let mut pairs = serving_leaders
-        .iter()
-        .flat_map(|host| serving_leaders.iter().map(move |peer_host| (*host, *peer_host)));
-    let pair = pairs.find(|(host, peer_host)| are_conflicting_clusters(fleet, *host, *peer_host))?;
-    Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"))
+    for &host in &serving_leaders {
+        for &peer_host in &serving_leaders {
+            if are_conflicting_clusters(fleet, host, peer_host) {
+                let pair = (host, peer_host);
+                return Some(format!("the leaders on the hosts {pair:?} have met, and both accept writes"));
+            }
+        }
+    }
+    None
 }
 
 /// Returns whether the nodes on two hosts belong to different clusters, and must have noticed each other.
-fn are_conflicting_clusters(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
-    let is_linked = fleet.links[&host].values().any(|link| *link == Link::Up(peer_host));
-    // A recovery makes the log index jump beyond `u32::MAX`. After one, a cluster may take any unknown ID for a lost member.
-    let is_recovered =
-        |host| fleet.node(host).indexes().is_some_and(|indexes| indexes.last.value() > u32::MAX.into());
-    if !is_linked || fleet.has_injected_strangers {
+fn are_conflicting_clusters(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
+    // Injected messages can displace what a node remembers about its peers.
+    if !fleet.is_linked(host, peer_host) || fleet.has_injected_strangers {
         return false;
     }
-    if is_recovered(host) || is_recovered(peer_host) {
+    // A recovered cluster may take any unknown ID for a member that it has lost.
+    if is_recovered(fleet, host) || is_recovered(fleet, peer_host) {
         return false;
     }
     let are_different_clusters = initial_voters(fleet, host) != initial_voters(fleet, peer_host);
     are_different_clusters && accepts_peer(fleet, host, peer_host) && accepts_peer(fleet, peer_host, host)
 }
 
-/// Returns whether a node has no reason to ignore another one.
-fn accepts_peer(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
+/// Returns whether a node's log has been through a recovery, which makes its index jump beyond `u32::MAX`.
+fn is_recovered(fleet: &Fleet, host: HostNumber) -> bool {
+    fleet.node(host).indexes().is_some_and(|indexes| indexes.last.value() > u64::from(u32::MAX))
+}
+
+/// Returns whether the node on `host` has no reason to ignore the node on `peer_host`.
+fn accepts_peer(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
     let peer_id = fleet.node(peer_host).id();
     let is_compatible =
         fleet.installations[&host].binary.has_compatible_name(&fleet.installations[&peer_host].binary);
@@ -85,9 +100,10 @@ fn accepts_peer(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
     is_compatible && !is_excluded && !fleet.is_id_duplicated(peer_id)
 }
 
-/// Each request has its reply, and a connected quorum that agrees on its members has a leader.
+/// Returns a violation of these rules, if there is one:
 ///
-/// Returns the violation, if there is one.
+/// * Each request has its reply.
+/// * A connected quorum that agrees on its members has a leader.
 fn find_member_violation(fleet: &Fleet) -> Option<String> {
     for (host, process) in &fleet.processes.running {
         if let Some(request_id) = process.pending.first() {
@@ -98,20 +114,10 @@ fn find_member_violation(fleet: &Fleet) -> Option<String> {
         if !membership.is_voter(node.id()) {
             continue;
         }
-        let is_agreeing_peer = |peer_host: &u64| {
-            let peer_node = fleet.node(*peer_host);
-            let is_same_cluster = peer_node.lineage() == node.lineage()
-                && initial_voters(fleet, *peer_host) == initial_voters(fleet, *host);
-            let is_reachable =
-                knows_address(fleet, *host, *peer_host) && knows_address(fleet, *peer_host, *host);
-            let is_accepted = accepts_peer(fleet, *host, *peer_host)
-                && !follows_incompatible_leader(fleet, *host, *peer_host);
-            peer_node.membership() == Some(membership) && is_same_cluster && is_reachable && is_accepted
-        };
         let agreeing_nodes: BTreeSet<_> = fleet
             .running_hosts()
             .into_iter()
-            .filter(is_agreeing_peer)
+            .filter(|peer_host| can_share_quorum(fleet, *host, *peer_host))
             .map(|peer_host| fleet.node(peer_host).id())
             .collect();
         let is_leaderless = node.standing().is_some_and(|soft_state| soft_state.leader.is_none());
@@ -122,21 +128,30 @@ fn find_member_violation(fleet: &Fleet) -> Option<String> {
     None
 }
 
-/// Returns whether a peer follows a leader whose log a node must refuse, because it is of another state machine.
-fn follows_incompatible_leader(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
-    let leader_id = fleet.node(peer_host).standing().and_then(|soft_state| soft_state.leader);
-    let mut leaders = fleet
-        .processes
-        .leaders()
-        .into_iter()
-        .filter(|leader_host| Some(fleet.node(*leader_host).id()) == leader_id);
-    leaders.any(|leader_host| {
-        !fleet.installations[&host].binary.has_compatible_name(&fleet.installations[&leader_host].binary)
+/// Returns whether two nodes are in the same cluster, agree on its members, and can reach and accept each other.
+fn can_share_quorum(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
+    let node = fleet.node(host);
+    let peer = fleet.node(peer_host);
+    let is_same_cluster =
+        peer.lineage() == node.lineage() && initial_voters(fleet, peer_host) == initial_voters(fleet, host);
+    let is_reachable = knows_address(fleet, host, peer_host) && knows_address(fleet, peer_host, host);
+    let is_accepted =
+        accepts_peer(fleet, host, peer_host) && !follows_incompatible_leader(fleet, host, peer_host);
+    peer.membership() == node.membership() && is_same_cluster && is_reachable && is_accepted
+}
+
+/// Returns whether the peer follows a leader with another state machine, whose log the node on `host` must refuse.
+fn follows_incompatible_leader(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
+    let followed_id = fleet.node(peer_host).standing().and_then(|soft_state| soft_state.leader);
+    let binary = &fleet.installations[&host].binary;
+    fleet.leader_hosts().into_iter().any(|leader_host| {
+        let is_followed = followed_id == Some(fleet.node(leader_host).id());
+        is_followed && !binary.has_compatible_name(&fleet.installations[&leader_host].binary)
     })
 }
 
 /// Returns whether a node's directory lists the peer, and no other node, at the peer's address.
-fn knows_address(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
+fn knows_address(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
     let directory = fleet.node(host).cluster_state().directory();
     let nodes_at_address: Vec<_> = directory
         .iter()
@@ -146,6 +161,7 @@ fn knows_address(fleet: &Fleet, host: u64, peer_host: u64) -> bool {
     nodes_at_address == [fleet.node(peer_host).id()]
 }
 
-fn initial_voters(fleet: &Fleet, host: u64) -> Option<VoterSet> {
+/// Returns the voters that have bootstrapped a node's cluster, or `None` if the node has no cluster.
+fn initial_voters(fleet: &Fleet, host: HostNumber) -> Option<VoterSet> {
     fleet.node(host).status().formation.cluster().cloned()
 }

@@ -15,15 +15,22 @@ use crate::components::MarkCounts;
 #[derive(Default)]
 pub(super) struct History {
     pub(super) marks: MarkCounts,
-    /// The lineages that nodes have reported.
+    /// The lineages (cluster IDs and generations) that nodes have reported.
     pub(super) lineages: Vec<Lineage>,
     /// Nodes that have reached themselves at their own addresses.
     pub(super) self_connected_nodes: BTreeSet<NodeId>,
-    /// Each node with the initial voters to which it has durably agreed.
-    pledges: BTreeSet<(NodeId, Vec<NodeId>)>,
-    removed: BTreeSet<NodeId>,
+    pledges: BTreeSet<Pledge>,
+    /// Nodes that any membership has listed as removed.
+    removed_nodes: BTreeSet<NodeId>,
     /// The command that was applied before each command, or `None` for the first of a log.
     predecessors: SortedMap<u8, Option<u8>>,
+}
+
+/// A node's durable promise to bootstrap a cluster with exactly these voters.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Pledge {
+    node: NodeId,
+    initial_voters: Vec<NodeId>,
 }
 
 impl History {
@@ -33,25 +40,29 @@ impl History {
         installation: &Installation,
         formation_state: &FormationState,
     ) {
-        let FormationState::Pledged(voters) = formation_state else { return };
+        let FormationState::Pledged(voter_set) = formation_state else { return };
+        let initial_voters = voter_set.voters().to_vec();
         let config = &installation.config;
-        assert_eq!(voters.voters().len(), config.peers.len() + 1, "each listed peer is another founder");
-        if config.peers.is_empty() && !config.limits.address_cache_time.is_zero() {
+        assert_eq!(initial_voters.len(), config.peers.len() + 1, "each listed peer is another founder");
+        let must_verify_own_address = !config.limits.address_cache_time.is_zero();
+        if config.peers.is_empty() && must_verify_own_address {
             assert!(
                 self.self_connected_nodes.contains(&config.id),
                 "a sole founder first reaches itself at its address"
             );
         }
-        self.pledges.insert((config.id, voters.voters().to_vec()));
+        self.pledges.insert(Pledge { node: config.id, initial_voters });
     }
 
     pub(super) fn check_event(&mut self, event: &Event) {
         if let Event::Formed { voters } = event {
-            let has_pledged = |voter: &NodeId| self.pledges.contains(&(*voter, voters.clone()));
+            let has_pledged = |voter: &NodeId| {
+                self.pledges.contains(&Pledge { node: *voter, initial_voters: voters.clone() })
+            };
             assert!(voters.iter().all(has_pledged), "all founders have pledged to {voters:?}");
             self.marks.add(Mark::Formed, 1);
         } else if let Event::Membership(membership) = event {
-            self.removed.extend(membership.removed());
+            self.removed_nodes.extend(membership.removed());
         } else if *event == Event::TakenIn {
             self.marks.add(Mark::Joined, 1);
         }
@@ -59,24 +70,27 @@ impl History {
 
     pub(super) fn check_halt(&mut self, node: &NodeMachine<Journal>, halt: &Halt) {
         if let Halt::Superseded(supersession) = halt {
-            let is_later_generation = node.lineage().is_some_and(|own_lineage| {
-                supersession.by != own_lineage && supersession.by.continues(&own_lineage)
-            });
+            let successor = supersession.by;
+            let is_later_generation =
+                node.lineage().is_some_and(|lineage| successor != lineage && successor.continues(&lineage));
             assert!(is_later_generation, "only a later generation of its own cluster stops a node");
             self.marks.add(Mark::Superseded, 1);
         } else if *halt == Halt::Removed {
-            assert!(self.removed.contains(&node.id()), "only a removed node halts as removed");
+            assert!(self.removed_nodes.contains(&node.id()), "only a removed node halts as removed");
             self.marks.add(Mark::Removed, 1);
         } else {
+            // The only other valid reason is a binary that is too old or has another state machine.
             assert!(matches!(halt, Halt::Outdated(_) | Halt::OtherRules(_)), "a node has halted: {halt}");
         }
     }
 
+    /// Checks a node's invariants, the order of its commands, and its gossip address.
     pub(super) fn check_state(&mut self, node: &NodeMachine<Journal>) {
         node.assert_invariants();
         if let Some(membership) = node.membership() {
-            self.removed.extend(membership.removed());
+            self.removed_nodes.extend(membership.removed());
         }
+        // Commands are unique, so each must follow the same command on every node that has applied it.
         let mut predecessor = None;
         for command in &node.state_machine().commands {
             let recorded_predecessor = *self.predecessors.entry(*command).or_insert(predecessor);

@@ -5,13 +5,15 @@ use rivven_cluster::node::{Config, Lineage, MemoryStorage};
 
 use super::journal::Journal;
 
-/// Hosts are numbered from 1 to this.
+/// Identifies a host. Hosts are numbered from 1.
+pub(super) type HostNumber = u64;
 pub(super) const HOST_COUNT: u64 = 6;
 
 /// What is installed on a host.
 #[derive(Clone)]
 pub(super) struct Installation {
     pub(super) config: Config,
+    /// The initial state machine, whose name and versions stand for the installed binary.
     pub(super) binary: Journal,
     pub(super) disk: MemoryStorage,
     /// The lineage that `join` has recorded.
@@ -31,9 +33,9 @@ pub(super) enum Link {
     Dialing,
     Down,
     /// The link leads to this host.
-    Up(u64),
+    Up(HostNumber),
 }
 
-pub(super) fn address(host: u64) -> PeerName {
+pub(super) fn address(host: HostNumber) -> PeerName {
     format!("host{host}:9093").parse().expect("a valid name")
 }

@@ -1,4 +1,4 @@
-//! A state machine that remembers its commands, under any name and versions.
+//! A state machine that records its commands. Its name and its supported versions are configurable.
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
@@ -6,13 +6,14 @@ use rivven_cluster::state_machine::{RestoreError, Rules, StateMachine};
 
 #[derive(Clone, Debug)]
 pub(super) struct Journal {
+    /// The name and the supported versions that the state machine declares.
     pub(super) rules: Rules,
-    /// One byte for each command. No command is proposed twice.
+    /// The applied commands in order. Each is a unique byte.
     pub(super) commands: Vec<u8>,
 }
 
 impl Journal {
-    /// Returns whether two binaries may be in one cluster, as far as their names tell.
+    /// Returns whether the names allow two state machines in one cluster. One without a name is compatible with any other.
     pub(super) fn has_compatible_name(&self, other: &Journal) -> bool {
         match (self.rules.name(), other.rules.name()) {
             (Some(name), Some(other_name)) => name == other_name,

@@ -1,13 +1,13 @@
-//! Simulates a few hosts with one CA, whose operator makes mistakes.
+//! Simulates a few hosts that share a certificate authority, and whose operator makes mistakes.
 //!
-//! The cluster worlds configure their nodes correctly. Here, lists of peers, DNS records, binaries and feature levels are drawn.
-//! Disks are wiped, damaged, recovered and restored while their clusters run, so several clusters of one name arise and meet.
-//! Requests about members and tokens come in any order.
+//! The [cluster worlds](crate::cluster) configure their nodes correctly. Here, peer lists, DNS records, binaries and feature
+//! levels are random. Disks are wiped, damaged, recovered and restored while their clusters run, so several clusters with the
+//! same name arise and meet. Requests about members and join tokens come in any order.
 //!
-//! ```text
-//!   operator ─► requests, tokens, strangers ─► fleet: hosts, links, DNS ─► history: the safety rules
-//!   then the network heals ─► healing: the liveness rules
-//! ```
+//! * `fleet` has the hosts, their links and DNS.
+//! * `operator` performs random actions on them. It sends `requests`, requests about `tokens`, and messages of `strangers`.
+//! * `history` checks the safety rules throughout.
+//! * `healing` finally heals the network, and checks the liveness rules.
 //!
 //! A violated rule panics, like an invariant of a node.
 
@@ -33,17 +33,18 @@ use self::marks::Mark;
 use super::Outcome;
 use crate::kit::runtime::panics::caught;
 
-/// Silence after which a joining node replaces a member.
+/// Time for which a member must be silent before a joining node may replace it.
 const REPLACEMENT_SILENCE_MILLIS: NonZeroU16 = NonZeroU16::new(3000).expect("not zero");
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    let _knobs = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_SILENCE_MILLIS)]).enter();
+    // The guard overrides the library's default until the run ends.
+    let _knobs_guard = Knobs::from_iter([(Knob::ReplacementMillis, REPLACEMENT_SILENCE_MILLIS)]).enter();
     let mut fleet = Fleet::new(Seed::new(seed).stream("clusters", 0), verbose);
     let result = caught(|| {
         operator::operate(&mut fleet);
         healing::heal(&mut fleet);
     });
-    Outcome { trace: 0, marks: fleet.history.marks.including(Mark::ALL), violation: result.err() }
+    Outcome { marks: fleet.history.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
 }

@@ -1,6 +1,7 @@
 //! Draws what the operator does to the hosts, and the faults that they suffer.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rivven_cluster::formation::FormationState;
@@ -13,18 +14,18 @@ use rivven_cluster::state_machine::Rules;
 use rivven_cluster::swim;
 
 use super::fleet::Fleet;
-use super::host::{HOST_COUNT, Installation, RecoveryCommand, address};
+use super::host::{HOST_COUNT, HostNumber, Installation, RecoveryCommand, address};
 use super::journal::Journal;
-use super::tokens::TokenRequester;
+use super::tokens::{Admission, TokenRequester};
 use super::{requests, strangers};
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::Driver as _;
 
 const STEP_COUNT: usize = 32;
-const FIRST_HOST: u64 = 1;
-/// Number of requests, or of kinds of messages, in one step.
+const FIRST_HOST: HostNumber = 1;
+/// Number of times that a step repeats an action that only sends a request or messages.
 const BURST_SIZE: usize = 4;
-/// Number of steps without any leader after which a seed ends early.
+/// Number of consecutive steps without any leader after which a run ends early.
 const LEADERLESS_STEPS_MAX: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +36,7 @@ enum Action {
     TokenRequest,
     /// Sends messages of nodes that run on no host.
     InjectStrangers,
+    /// Starts a new node that joins a cluster.
     Join,
     /// Starts another cluster with one voter.
     Bootstrap,
@@ -44,7 +46,9 @@ enum Action {
     MisdirectDns,
     /// Pauses all processes.
     Pause,
+    /// Ends a process abruptly.
     Kill,
+    /// Shuts a node down gracefully.
     Leave,
     Restart(RestartChange),
 }
@@ -67,7 +71,7 @@ enum RestartChange {
     Restore,
 }
 
-/// Each action with its weight. A seed uses only some of them, so that it repeats those often.
+/// Each action with its weight. A run enables only a random subset, so that it repeats those actions often.
 const ACTIONS: [(Action, usize); 16] = [
     (Action::AdminRequest, 8),
     (Action::TokenRequest, 8),
@@ -97,16 +101,9 @@ struct Operator<'a> {
     token_requester: TokenRequester,
 }
 
-/// Sets up one or two clusters, and takes the steps of a seed.
+/// Sets up one or two clusters, and performs random actions.
 pub(super) fn operate(fleet: &mut Fleet) {
-    let mut actions = vec![Action::AdminRequest, Action::Join, Action::Restart(RestartChange::Nothing)];
-    for (action, weight) in ACTIONS {
-        // The seed includes the action with a chance of one in this many.
-        let one_in = if matches!(action, Action::AdminRequest | Action::TokenRequest) { 2 } else { 3 };
-        if fleet.rng.chance(1, one_in) {
-            actions.extend(vec![action; weight]);
-        }
-    }
+    let mut actions = random_action_mix(fleet);
     let template = random_template(fleet);
     let mistake_percent = fleet.pick(&[0, 0, 0, 10, 25]);
     let mut operator = Operator {
@@ -117,23 +114,23 @@ pub(super) fn operate(fleet: &mut Fleet) {
         token_requester: TokenRequester::default(),
     };
     let voter_count = operator.fleet.pick(&[1, 1, 2, 3, 3, 4]);
-    // Sometimes, the name of the first host is misdirected from the start.
+    // Sometimes the DNS record of the first host is wrong from the start, most often if that host bootstraps alone.
     if operator.fleet.rng.chance(1, 3 * voter_count) {
         let resolved_host = operator.fleet.random_host();
         operator.fleet.dns.insert(address(FIRST_HOST), resolved_host);
     }
-    operator.bootstrap(FIRST_HOST, voter_count);
+    operator.bootstrap(FIRST_HOST..=voter_count);
     let joiner_count = operator.fleet.rng.below(3);
     for host in voter_count + 1..=voter_count + joiner_count {
         operator.install_new_node(host, operator.next_unused_id(), [address(FIRST_HOST)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
         // A second cluster runs on the last two hosts. Changed peers can make the clusters meet.
-        operator.bootstrap(HOST_COUNT - 1, HOST_COUNT);
+        operator.bootstrap(HOST_COUNT - 1..=HOST_COUNT);
         actions.push(Action::Restart(RestartChange::Peers));
     }
-    let delay_millis = operator.fleet.pick(&[0, 4000, 9000]);
-    operator.fleet.run_for_millis(delay_millis);
+    let warm_up_millis = operator.fleet.pick(&[0, 4000, 9000]);
+    operator.fleet.run_for_millis(warm_up_millis);
     let mut leaderless_steps = 0;
     for _ in 0..STEP_COUNT {
         let delay_millis = operator.fleet.pick(&[0, 40, 200, 400, 1000, 3000]);
@@ -141,8 +138,7 @@ pub(super) fn operate(fleet: &mut Fleet) {
         if operator.fleet.rng.chance(1, 8) {
             operator.fleet.reset_dns();
         }
-        leaderless_steps =
-            if operator.fleet.processes.leaders().is_empty() { leaderless_steps + 1 } else { 0 };
+        leaderless_steps = if operator.fleet.leader_hosts().is_empty() { leaderless_steps + 1 } else { 0 };
         if leaderless_steps > LEADERLESS_STEPS_MAX {
             return;
         }
@@ -159,13 +155,13 @@ pub(super) fn operate(fleet: &mut Fleet) {
 impl Operator<'_> {
     fn perform(&mut self, action: Action) {
         let fleet = &mut *self.fleet;
-        let installed_hosts: Vec<u64> = fleet.installations.keys().copied().collect();
-        // Faults and restarts hit `fault_host`. Requests and messages go to `contact_host`, which usually has a leader.
+        let installed_hosts: Vec<HostNumber> = fleet.installations.keys().copied().collect();
+        // Faults and restarts hit `fault_host`. Requests and messages go to `contact_host`, which usually runs a leader.
         let mut fault_host = fleet.random_host();
         if !installed_hosts.contains(&fault_host) {
             fault_host = fleet.pick(&installed_hosts);
         }
-        let mut contact_hosts = fleet.processes.leaders();
+        let mut contact_hosts = fleet.leader_hosts();
         if contact_hosts.is_empty() || fleet.rng.chance(1, 6) {
             contact_hosts = fleet.running_hosts();
         }
@@ -173,11 +169,11 @@ impl Operator<'_> {
             return self.restart(fault_host, RestartChange::Nothing);
         }
         let contact_host = fleet.pick(&contact_hosts);
-        let spare_host = (1..=HOST_COUNT).find(|fault_host| !fleet.is_running(*fault_host));
+        let spare_host = (1..=HOST_COUNT).find(|host| !fleet.is_running(*host));
         if fleet.rng.chance(1, 3) {
             fleet.propose(contact_host);
         }
-        // The proposal may have let the contact finish a graceful shutdown.
+        // While it handled the proposal, the node may have finished a graceful shutdown.
         if !fleet.is_running(contact_host) {
             return;
         }
@@ -192,20 +188,20 @@ impl Operator<'_> {
             (Action::Join, Some(spare_host)) => {
                 self.install_new_node(spare_host, self.next_unused_id(), [address(contact_host)].into())
             }
-            (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host, spare_host),
+            (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host..=spare_host),
             (Action::ToggleIsolation, _) if fleet.isolated_hosts.is_empty() => {
                 fleet.isolated_hosts = [fault_host, fleet.random_host()].into()
             }
             (Action::ToggleIsolation, _) => fleet.isolated_hosts.clear(),
             (Action::MisdirectDns, _) => {
                 let resolved_host = fleet.random_host();
-
                 fleet.dns.insert(address(fault_host), resolved_host);
                 self.restart(fault_host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
                 // The clock jumps, while no process takes a turn.
-                fleet.processes.now = fleet.processes.now + Duration::from_secs(fleet.pick(&[11, 31]))
+                let pause = Duration::from_secs(fleet.pick(&[11, 31]));
+                fleet.processes.now = fleet.processes.now + pause;
             }
             (Action::Kill, _) => fleet.stop(fault_host),
             (Action::Leave, _) => fleet.handle_and_drain(contact_host, NodeInput::leave()),
@@ -218,32 +214,32 @@ impl Operator<'_> {
     }
 
     fn next_unused_id(&self) -> NodeId {
-        node_id(self.used_ids.last().map_or(1, |highest_id| highest_id.value() + 1))
+        match self.used_ids.last() {
+            Some(highest_id) => node_id(highest_id.value() + 1),
+            None => node_id(1),
+        }
     }
 
     /// Installs the initial voters of a cluster on a range of hosts.
-    fn bootstrap(&mut self, first_host: u64, last_host: u64) {
-        for host in first_host..=last_host {
-            self.install_new_node(
-                host,
-                self.next_unused_id(),
-                (first_host..=last_host).filter(|peer| *peer != host).map(address).collect(),
-            );
+    fn bootstrap(&mut self, hosts: RangeInclusive<HostNumber>) {
+        for host in hosts.clone() {
+            let peers = hosts.clone().filter(|peer| *peer != host).map(address).collect();
+            self.install_new_node(host, self.next_unused_id(), peers);
         }
     }
 
     /// Sends a request about tokens, and may start the node that it admits.
-    fn send_token_request(&mut self, contact_host: u64) {
-        if let Some((node, host)) = self.token_requester.send(self.fleet, contact_host)
-            && !self.used_ids.contains(&node)
+    fn send_token_request(&mut self, contact_host: HostNumber) {
+        if let Some(Admission { id, host }) = self.token_requester.send(self.fleet, contact_host)
+            && !self.used_ids.contains(&id)
             && self.fleet.rng.chance(1, 3)
         {
-            self.install_new_node(host, node, [address(contact_host)].into());
+            self.install_new_node(host, id, [address(contact_host)].into());
         }
     }
 
-    /// Installs a new node.
-    fn install_new_node(&mut self, host: u64, id: NodeId, peers: BTreeSet<PeerName>) {
+    /// Installs and starts a new node. Its peers, its binary and whether it has partitions may each be set wrongly.
+    fn install_new_node(&mut self, host: HostNumber, id: NodeId, peers: BTreeSet<PeerName>) {
         self.used_ids.insert(id);
         let mut installation = self.template.clone();
         installation.config = Config {
@@ -266,18 +262,19 @@ impl Operator<'_> {
         self.fleet.install(host, installation);
     }
 
-    fn restart(&mut self, mut host: u64, change: RestartChange) {
-        let makes_mistake = self.draw_mistake();
+    fn restart(&mut self, mut host: HostNumber, change: RestartChange) {
+        // Only a wipe uses this draw.
+        let forgets_peers = self.draw_mistake();
         let fleet = &mut *self.fleet;
         let mut installation = fleet.installations[&host].clone();
-        // Only a node with a lineage is recovered or restored. Without one, the nodes cannot tell two clusters with the same
-        // initial voters apart, so the operator must keep them from meeting.
+        // Only a node with a lineage (cluster ID and generation) is recovered or restored. Without a lineage, nodes cannot tell
+        // two clusters with the same initial voters apart, so an operator would have to keep them from meeting.
         let has_lineage =
             fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
         match change {
             RestartChange::Peers => {
-                installation.config.peers =
-                    (0..fleet.rng.below(3)).map(|_| address(fleet.random_host())).collect()
+                let peer_count = fleet.rng.below(3);
+                installation.config.peers = (0..peer_count).map(|_| address(fleet.random_host())).collect();
             }
             RestartChange::Binary => {
                 installation.binary.rules = random_rules(fleet);
@@ -285,7 +282,7 @@ impl Operator<'_> {
             }
             RestartChange::Wipe => {
                 installation.disk = MemoryStorage::default();
-                if makes_mistake {
+                if forgets_peers {
                     installation.config.peers.clear();
                 }
                 if fleet.rng.chance(1, 2) {
@@ -322,14 +319,30 @@ impl Operator<'_> {
     }
 }
 
+/// Draws the actions of a run. Each occurs in the list as often as its weight says, and three occur once in any case.
+fn random_action_mix(fleet: &mut Fleet) -> Vec<Action> {
+    let mut actions = vec![Action::AdminRequest, Action::Join, Action::Restart(RestartChange::Nothing)];
+    for (action, weight) in ACTIONS {
+        let is_request = matches!(action, Action::AdminRequest | Action::TokenRequest);
+        let is_enabled = if is_request { fleet.rng.chance(1, 2) } else { fleet.rng.chance(1, 3) };
+        if is_enabled {
+            actions.extend(vec![action; weight]);
+        }
+    }
+    actions
+}
+
+/// Draws the installation from which each node is derived. A node replaces the ID, the address and the peers.
 fn random_template(fleet: &mut Fleet) -> Installation {
     let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
     config.timing.heartbeat_interval = Duration::from_millis(160);
     config.limits.founding_delay = Duration::from_millis(400);
+    // Zero disables the check of a node's own address, and the replacement of voters.
     config.limits.address_cache_time = Duration::from_secs(fleet.rng.below(2));
     config.limits.replace_after = Duration::from_secs(fleet.pick(&[0, 2, 900]));
     config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
     config.limits.retained_entries = 2;
+    // Join tokens begin at level 4, and proofs of their possession at level 5.
     config.limits.feature_level_max =
         fleet.pick(&[3, 4, 4, 4, 5, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL]);
     config.partitioning = fleet.rng.chance(1, 2).then(Partitioning::default);

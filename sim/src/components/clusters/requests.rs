@@ -1,4 +1,4 @@
-//! Draws requests that change the members or the metadata, and checks that a node rejects those that it must.
+//! Draws requests that change the members or the metadata, and checks that a node rejects the invalid ones.
 
 use rivven_cluster::access::{Change, Revocation};
 use rivven_cluster::id::NodeId;
@@ -9,15 +9,15 @@ use rivven_cluster::raft::Step;
 use rivven_cluster::session::Proposal;
 
 use super::fleet::Fleet;
-use super::host::address;
+use super::host::{HostNumber, address};
 use crate::components::envelope::{self, CHANGE_POLICY};
 
-pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
+pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
     let caller = if fleet.rng.chance(1, 8) { Caller::Node(fleet.random_node_id()) } else { Caller::Operator };
     let request = random_request(fleet, host);
-    let must_be_rejected = must_be_rejected(fleet, host, caller, &request);
+    let expects_rejection = must_be_rejected(fleet, host, caller, &request);
     let request_id = fleet.send_request(host, caller, request.clone());
-    if must_be_rejected {
+    if expects_rejection {
         let reply = fleet.replies.get(&request_id);
         assert!(
             matches!(reply, Some(Reply::Rejected(_))),
@@ -26,48 +26,45 @@ pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
     }
 }
 
-pub(super) fn is_revoked(fleet: &Fleet, host: u64, node: NodeId) -> bool {
-    fleet.node(host).cluster_state().policy().check_revocations(&Caller::Node(node).into()).is_err()
+/// Returns whether the access policy on `host` has revoked the certificate name of `node`.
+pub(super) fn is_revoked(fleet: &Fleet, host: HostNumber, node: NodeId) -> bool {
+    let policy = fleet.node(host).cluster_state().policy();
+    policy.check_revocations(&Caller::Node(node).into()).is_err()
 }
 
-fn random_request(fleet: &mut Fleet, host: u64) -> Request {
-    let node = fleet.random_node_id();
-    let highest_id = fleet
-        .installations
-        .values()
-        .map(|installation| installation.config.id.value())
-        .max()
-        .unwrap_or_default();
+fn random_request(fleet: &mut Fleet, host: HostNumber) -> Request {
+    let random_id = fleet.random_node_id();
+    let installed_ids = fleet.installations.values().map(|installation| installation.config.id.value());
+    let highest_id = installed_ids.max().unwrap_or_default();
     let unused_id = NodeId::new(highest_id + 1).expect("not zero");
-    let command = match fleet.rng.below(12) {
+    let propose = |command| Request::Propose(Proposal::Metadata(Box::new(command)));
+    match fleet.rng.below(12) {
         0..=3 => {
-            return Request::ChangeMembers(
-                (0..fleet.rng.between(1, 3)).map(|_| random_membership_step(fleet)).collect(),
-            );
+            let step_count = fleet.rng.between(1, 3);
+            Request::ChangeMembers((0..step_count).map(|_| random_membership_step(fleet)).collect())
         }
-        4 | 5 => {
-            let node = fleet.pick(&[node, unused_id]);
-            let address = address(fleet.random_host());
-            return Request::AddMember { node, address, votes: fleet.rng.chance(1, 2) };
-        }
-        6 => return Request::HandOver { to: Some(node) },
+        4 | 5 => Request::AddMember {
+            node: fleet.pick(&[random_id, unused_id]),
+            address: address(fleet.random_host()),
+            votes: fleet.rng.chance(1, 2),
+        },
+        // A leadership transfer.
+        6 => Request::HandOver { to: Some(random_id) },
         7 => {
-            return envelope::request(
-                CHANGE_POLICY,
-                &Change::Revoke(Revocation::Name(Caller::Node(unused_id).into())),
-            );
+            // This revokes the ID that the next new node is likely to get.
+            let revocation = Revocation::Name(Caller::Node(unused_id).into());
+            envelope::request(CHANGE_POLICY, &Change::Revoke(revocation))
         }
         8 => {
-            let from = fleet.node(host).metadata().feature_level();
-            Command::SetFeatureLevel { from, to: from + 1 }
+            let level = fleet.node(host).metadata().feature_level();
+            propose(Command::SetFeatureLevel { from: level, to: level + 1 })
         }
-        _ => random_topic_creation(fleet, host),
-    };
-    Request::Propose(Proposal::Metadata(Box::new(command)))
+        _ => propose(random_topic_creation(fleet, host)),
+    }
 }
 
 /// Draws a command that creates a topic with one partition on most of the active nodes.
-fn random_topic_creation(fleet: &mut Fleet, host: u64) -> Command {
+fn random_topic_creation(fleet: &mut Fleet, host: HostNumber) -> Command {
     let mut nodes: Vec<NodeId> = fleet
         .node(host)
         .metadata()
@@ -76,11 +73,11 @@ fn random_topic_creation(fleet: &mut Fleet, host: u64) -> Command {
         .map(|(node, _)| node)
         .collect();
     nodes.retain(|_| fleet.rng.chance(3, 4));
-    let replicas = nodes.len().try_into().expect("a fleet has few nodes");
+    let replication_factor = nodes.len().try_into().expect("a fleet has few nodes");
     let name = format!("topic{}", fleet.rng.below(3));
     let spec = TopicSpec {
         name,
-        replicas,
+        replicas: replication_factor,
         min_in_sync: 1,
         recovery: Recovery::Manual,
         retention: Retention::default(),
@@ -89,6 +86,7 @@ fn random_topic_creation(fleet: &mut Fleet, host: u64) -> Command {
 }
 
 fn random_membership_step(fleet: &mut Fleet) -> Step {
+    // Repeated variants are drawn more often.
     let make_step = fleet.pick(&[
         Step::Remove,
         Step::Remove,
@@ -101,14 +99,18 @@ fn random_membership_step(fleet: &mut Fleet) -> Step {
     make_step(fleet.random_node_id())
 }
 
-fn must_be_rejected(fleet: &Fleet, host: u64, caller: Caller, request: &Request) -> bool {
+/// Returns whether the request is certainly invalid. A node may reject other requests too.
+fn must_be_rejected(fleet: &Fleet, host: HostNumber, caller: Caller, request: &Request) -> bool {
+    // A node without a cluster rejects every request.
     let Some(membership) = fleet.node(host).membership() else { return true };
     if let Request::ChangeMembers(steps) = request {
         let is_invalid_step = |step: &Step| match *step {
+            // A node may remove only itself.
             Step::Remove(node) => caller != Caller::Operator && caller != Caller::Node(node),
             Step::Promote(node) | Step::Demote(node) => {
                 caller != Caller::Operator || !membership.contains(node)
             }
+            // No caller may request these steps directly.
             Step::AddLearner(_) | Step::Suspend(_) => true,
         };
         steps.iter().any(is_invalid_step)

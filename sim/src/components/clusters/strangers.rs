@@ -1,6 +1,6 @@
-//! Sends the messages of nodes that run on no host, and misplaced ones of those that do.
+//! Injects messages from *strangers*, which are nodes that run on no host, and invalid messages in the name of real nodes.
 //!
-//! None of them may stop or depose its recipient, and a crowd of senders must not make it dial without a limit.
+//! No such message may stop or depose its recipient, and a flood of senders must not make it dial without a limit.
 
 use bytes::Bytes;
 use rivven_cluster::directory::Listing;
@@ -13,7 +13,7 @@ use rivven_cluster::wire::codec;
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use super::host::address;
+use super::host::{HostNumber, address};
 use crate::cluster::world::identities::node_id;
 
 /// The first ID that no host gets.
@@ -22,12 +22,14 @@ const FIRST_STRANGER_ID: u64 = 1000;
 const FLOOD_SENDER_COUNT: u64 = 66;
 /// Maximum number of links of a node: one for each temporary peer, and one for each host.
 const LINKS_MAX: usize = TEMPORARY_PEERS_MAX + HOST_COUNT;
+/// Maximum number of non-members that a node dials in order to answer them.
 const TEMPORARY_PEERS_MAX: usize = 32;
+/// The number of hosts in `host`, as a `usize`.
 const HOST_COUNT: usize = 6;
 /// Number of variants of the library's private `Origin` of a lineage: bootstrap, recovery and restore.
 const ORIGIN_VARIANT_COUNT: u64 = 3;
 
-/// A lineage that no cluster of the fleet has.
+/// A lineage (cluster ID and generation) that no cluster of the fleet has.
 const UNRELATED_LINEAGE: &str = "00000000beef.0.0";
 
 // The tag of a control entry, and those of the private messages that it can carry.
@@ -38,7 +40,7 @@ const SUPERSEDED_TAG: u32 = 66;
 
 #[derive(Clone, Copy, Debug)]
 enum MessageKind {
-    /// The hello of a node with other initial voters.
+    /// The bootstrap greeting of a node with other initial voters.
     FormationGreeting,
     /// The hello of a node with another lineage.
     LineageHello,
@@ -48,14 +50,16 @@ enum MessageKind {
     Announcement,
     /// A notice that an older cluster of the same name exists.
     OlderCluster,
-    /// A notice that a lineage has superseded the recipient's, although it is no later generation.
+    /// A notice that a lineage has superseded the recipient's, although it is not a later generation of it.
     Superseded,
-    /// A notice that the recipient was removed, from a node that is no other member.
+    /// A notice that the recipient was removed, from its own ID or from a stranger.
     Removal,
 }
 
-pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
+/// Injects messages of a random kind into the node on `host`, and checks that they do no harm.
+pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
     let soft_state_before = fleet.node(host).standing();
+    // This check needs a node that has not heard of any stranger yet.
     if !fleet.has_injected_strangers {
         check_other_cluster_is_ignored(fleet, host);
     }
@@ -76,8 +80,11 @@ pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
         | MessageKind::Heartbeat
         | MessageKind::Announcement => {
             let sender_count = fleet.pick(&[1, 1, 1, 1, 1, FLOOD_SENDER_COUNT]);
+            let mut strangers: Vec<NodeId> =
+                (0..sender_count).map(|number| node_id(FIRST_STRANGER_ID + number)).collect();
             // The first sender repeats its message at the end.
-            (0..sender_count).chain([0]).map(|number| node_id(FIRST_STRANGER_ID + number)).collect()
+            strangers.push(node_id(FIRST_STRANGER_ID));
+            strangers
         }
         MessageKind::OlderCluster | MessageKind::Superseded => vec![fleet.random_node_id()],
         MessageKind::Removal => vec![fleet.node(host).id(), node_id(FIRST_STRANGER_ID)],
@@ -93,19 +100,20 @@ pub(super) fn send_random(fleet: &mut Fleet, host: u64) {
     assert_eq!(fleet.node(host).status().halted, halt_before, "{kind:?} stops no node");
 }
 
-/// A member neither admits a node that is joining another cluster, nor forgets that cluster when it is refused there.
-fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
+/// Checks that a member ignores a join request or a refusal from a stranger that has named another cluster as its own.
+fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: HostNumber) {
     let from = node_id(FIRST_STRANGER_ID);
-    let address = address(FIRST_STRANGER_ID);
+    let sender_address = address(FIRST_STRANGER_ID);
     let other_voters = VoterSet::new([from].into()).expect("not empty");
     let to = fleet.node(host).id();
+    // A token identifies the disk of a node. Its value does not matter here.
     let token = Token::new(1);
     let recipient_state = fleet.node(host).status().formation;
     if !matches!(recipient_state, FormationState::Formed(_)) {
         return;
     }
     let (sender_state, follow_up) = if fleet.rng.chance(1, 2) {
-        let listing = Listing { address, token, votes: true };
+        let listing = Listing { address: sender_address, token, votes: true };
         (
             FormationState::Joining { cluster: other_voters, token, repairs: false },
             Message::Announce { listing, life: Life::New, proves: None },
@@ -127,42 +135,54 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: u64) {
 }
 
 /// Draws a message for the node on `host`. Returns `None` if this kind cannot be checked in the node's present state.
-fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind) -> Option<Message> {
+fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: MessageKind) -> Option<Message> {
     let node = fleet.node(host);
     let to = node.id();
     let recipient_lineage = node.lineage();
     let recipient_term = node.standing().map(|soft_state| soft_state.term);
-    let is_leader = node.has_committed_in_its_term();
+    let is_established_leader = node.has_committed_in_its_term();
     let initial_voters = node.status().formation.cluster().cloned();
     let recipient_address = address(host);
-    let address = address(from.value());
+    let sender_address = address(from.value());
     let mut lineages = fleet.history.lineages.clone();
     lineages.push(UNRELATED_LINEAGE.parse().expect("a valid lineage"));
     Some(match kind {
         MessageKind::FormationGreeting => {
-            let formed = FormationState::Formed(VoterSet::new([from].into())?);
-            let sender_state = if recipient_term.is_none() && fleet.rng.chance(1, 2) {
+            let sender_voters = VoterSet::new([from].into()).expect("not empty");
+            // A member is always greeted by a node of another cluster.
+            let is_member = recipient_term.is_some();
+            let sender_state = if !is_member && fleet.rng.chance(1, 2) {
                 FormationState::Fresh
             } else {
-                formed
+                FormationState::Formed(sender_voters)
             };
-            Message::Formation(formation::Message::Greeting { standing: sender_state, names: None, address })
+            Message::Formation(formation::Message::Greeting {
+                standing: sender_state,
+                names: None,
+                address: sender_address,
+            })
         }
         MessageKind::LineageHello => {
             lineages.retain(|lineage| Some(*lineage) != recipient_lineage);
             let lineage = fleet.pick(&lineages);
             let origin = fleet.rng.below(ORIGIN_VARIANT_COUNT);
-            let initial_voters = fleet.pick(&[None, initial_voters]);
+            let claimed_voters = fleet.pick(&[None, initial_voters]);
             let is_answer = false;
             let knows_recipient = true;
-            extension_message(
-                from,
-                HELLO_TAG,
-                &(lineage, origin, initial_voters, address, recipient_address, is_answer, knows_recipient),
-            )
+            // These are the fields of the library's private hello, in the order of their encoding.
+            let hello = (
+                lineage,
+                origin,
+                claimed_voters,
+                sender_address,
+                recipient_address,
+                is_answer,
+                knows_recipient,
+            );
+            extension_message(from, HELLO_TAG, &hello)
         }
-        // Only a leader knows all members, and can therefore tell that the sender is none.
-        MessageKind::Heartbeat if !is_leader => return None,
+        // Only a leader knows all members, and can therefore tell that the sender is not a member.
+        MessageKind::Heartbeat if !is_established_leader => return None,
         MessageKind::Heartbeat => {
             let body = Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() };
             let is_misaddressed = fleet.rng.chance(1, 100);
@@ -170,21 +190,22 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
             Message::Raft(raft::Message { to, term: recipient_term?.next(), body })
         }
         MessageKind::Announcement => {
-            let listing = Listing { address, token: Token::default(), votes: true };
+            let listing = Listing { address: sender_address, token: Token::default(), votes: true };
             Message::Announce { listing, life: Life::Member, proves: None }
         }
         MessageKind::OlderCluster => {
-            let older_node = fleet.random_node_id();
+            let older_cluster_member = fleet.random_node_id();
             let is_final = fleet.rng.chance(1, 2);
-            extension_message(from, OLDER_CLUSTER_TAG, &(older_node, is_final))
+            extension_message(from, OLDER_CLUSTER_TAG, &(older_cluster_member, is_final))
         }
         MessageKind::Superseded => {
-            let is_successor = |lineage: &Lineage| {
-                recipient_lineage.is_some_and(|recipient_lineage| {
+            if let Some(recipient_lineage) = recipient_lineage {
+                // A later generation would rightly stop the recipient.
+                let is_successor = |lineage: &Lineage| {
                     *lineage != recipient_lineage && lineage.continues(&recipient_lineage)
-                })
-            };
-            lineages.retain(|lineage| !is_successor(lineage));
+                };
+                lineages.retain(|lineage| !is_successor(lineage));
+            }
             extension_message(from, SUPERSEDED_TAG, &fleet.pick(&lineages))
         }
         MessageKind::Removal => Message::Dismissed { node: to },
@@ -195,8 +216,7 @@ fn random_message(fleet: &mut Fleet, host: u64, from: NodeId, kind: MessageKind)
 fn extension_message(from: NodeId, tag: u32, fields: &impl Serialize) -> Message {
     let content = codec::encode(&(CONTROL_TAG, ClusterTime::default(), tag, fields));
     let reply = Reply::Entries(vec![Entry::of_command(Position::default(), content)]);
-    Message::Forwarded {
-        call: CallId { node: from, boot: BootId::new(1), number: 0 },
-        reply: Box::new(reply),
-    }
+    // The call is a placeholder: the recipient has not forwarded any request.
+    let call = CallId { node: from, boot: BootId::new(1), number: 0 };
+    Message::Forwarded { call, reply: Box::new(reply) }
 }

@@ -9,7 +9,7 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::fleet::Fleet;
-use super::host::address;
+use super::host::{HostNumber, address};
 use super::marks::Mark;
 use super::requests::is_revoked;
 use crate::cluster::checkers::model::tokens::{Change, JoiningNode, Key};
@@ -23,7 +23,9 @@ const TOKENS_LEVEL: u16 = 4;
 /// Lowest feature level at which a joining node must prove that it holds the token.
 const PROOF_LEVEL: u16 = 5;
 
-/// The neutral element of Ed25519. With this key, one constant signs every statement, so the world needs no signer.
+/// The public key of the only join token: the neutral element of Ed25519.
+///
+/// One constant signature is valid for every message under this key, so the world needs no signer.
 const TOKEN_KEY: Key = {
     let mut key = [0; 32];
     key[0] = 1;
@@ -33,19 +35,27 @@ const TOKEN_KEY: Key = {
 /// The ID by which an operator revokes [`TOKEN_KEY`].
 const TOKEN_ID: &str = "01000000";
 const INVALID_SIGNATURE: [u8; 64] = [7; 64];
+/// The hash of the certificate authority that the token pins. Its value does not matter here.
+const AUTHORITY_HASH: [u8; 20] = [0; 20];
+/// Time to wait before a pending request is repeated.
+const RETRY_DELAY_MILLIS: u64 = 240;
 
 #[derive(Debug, Serialize)]
 enum Request {
     Change(Change),
+    /// An admission without a proof of possession of the token.
     Admit(JoiningNode),
+    /// Lists the tokens.
     Tokens,
+    /// Lists the admitted nodes that have no certificate yet.
     Uncertified,
+    /// Asks what an admission would do, without doing it.
     Preview(JoiningNode),
     /// An admission with the signature that proves possession of the token.
     AdmitProved(JoiningNode, Vec<u8>),
 }
 
-/// The beginning of a response.
+/// A response, without the trailing fields that this world does not check.
 #[derive(Debug, Deserialize, PartialEq)]
 enum Response {
     Pending,
@@ -59,52 +69,60 @@ enum Response {
     NeedsProof,
 }
 
+/// A joining node that a leader has admitted.
+pub(super) struct Admission {
+    pub(super) id: NodeId,
+    pub(super) host: HostNumber,
+}
+
 #[derive(Default)]
 pub(super) struct TokenRequester {
     /// Hosts that have confirmed the creation of the token.
-    hosts_with_token: BTreeSet<u64>,
+    hosts_with_token: BTreeSet<HostNumber>,
     /// The host of the previous joining node.
-    last_joiner_host: Option<u64>,
+    last_joiner_host: Option<HostNumber>,
 }
 
 impl TokenRequester {
-    /// Sends a request, and repeats it once if it is pending. Returns the ID and the host of a node that it admits.
-    pub(super) fn send(&mut self, fleet: &mut Fleet, contact_host: u64) -> Option<(NodeId, u64)> {
+    /// Sends a request, and repeats it once if it is pending. Returns the node that it admits, unless that is revoked.
+    pub(super) fn send(&mut self, fleet: &mut Fleet, contact_host: HostNumber) -> Option<Admission> {
         // A joining node often applies again from the same host.
         let joiner_host = match self.last_joiner_host {
             Some(joiner_host) if fleet.rng.chance(1, 2) => joiner_host,
             _ => fleet.random_host(),
         };
         self.last_joiner_host = Some(joiner_host);
+        // Until the contact host has confirmed the token, most requests create it.
         let request = if self.hosts_with_token.contains(&contact_host) || fleet.rng.chance(1, 3) {
             random_request(fleet, joiner_host)
         } else {
             let lifetime = Duration::from_secs(fleet.pick(&[10, 3600, 100_000]));
             Request::Change(Change::Create {
                 key: TOKEN_KEY,
-                authority: [0; 20],
+                authority: AUTHORITY_HASH,
                 uses: fleet.pick(&[2, 9]),
                 lifetime,
             })
         };
         let mut response = send_and_check(fleet, contact_host, &request)?;
         if response == Response::Pending {
-            fleet.run_for_millis(240);
+            fleet.run_for_millis(RETRY_DELAY_MILLIS);
             response = send_and_check(fleet, contact_host, &request)?;
         }
         if response == Response::Done && matches!(request, Request::Change(Change::Create { .. })) {
             self.hosts_with_token.insert(contact_host);
         }
-        let Response::Admitted(node) = response else { return None };
+        let Response::Admitted(id) = response else { return None };
         fleet.history.marks.add(Mark::Admitted, 1);
-        if is_revoked(fleet, contact_host, node) { None } else { Some((node, joiner_host)) }
+        if is_revoked(fleet, contact_host, id) { None } else { Some(Admission { id, host: joiner_host }) }
     }
 }
 
-fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
+fn random_request(fleet: &mut Fleet, joiner_host: HostNumber) -> Request {
     let node_id = fleet.random_node_id().value();
     // Most joining nodes have the same public key.
-    let public_key = [fleet.pick(&[1, 1, 1, 1, 2, 3]); 32];
+    let key_byte = fleet.pick(&[1, 1, 1, 1, 2, 3]);
+    let public_key: Key = [key_byte; _];
     let replaces = fleet.pick(&[None, Some(node_id), Some(node_id)]);
     let joiner = JoiningNode {
         token: TOKEN_KEY,
@@ -116,7 +134,8 @@ fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
         0 => Request::Change(Change::Revoke(fleet.pick(&[TOKEN_ID, "unknown"]).to_owned())),
         1 => Request::Change(Change::Admit(node_id, joiner)),
         2 | 3 => {
-            Request::Change(Change::Certify(node_id, vec![0; fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1])]))
+            let certificate_bytes = fleet.pick(&[1, CERTIFICATE_BYTES_MAX + 1]);
+            Request::Change(Change::Certify(node_id, vec![0; certificate_bytes]))
         }
         4 => Request::Tokens,
         5..=7 => Request::Uncertified,
@@ -127,19 +146,21 @@ fn random_request(fleet: &mut Fleet, joiner_host: u64) -> Request {
     }
 }
 
-/// Returns the signature that [`TOKEN_KEY`] accepts for every statement.
+/// Returns the signature that [`TOKEN_KEY`] accepts for every message: the neutral element, and the scalar zero.
 fn valid_signature() -> Vec<u8> {
     [TOKEN_KEY, [0; 32]].concat()
 }
 
 /// Returns the checked response, or `None` if the node rejects the request.
-fn send_and_check(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Response> {
+fn send_and_check(fleet: &mut Fleet, host: HostNumber, request: &Request) -> Option<Response> {
     let request_id = fleet.send_request(host, Caller::Operator, envelope::request(ENROLL, request));
     let Reply::Answer { answer, .. } = fleet.replies.get(&request_id)? else { return None };
-    let (response, _) = codec::decode_prefix(&answer[PREFIX.len()..]).expect("a response can be decoded");
+    let body = &answer[PREFIX.len()..];
+    let (response, _decoded_bytes) = codec::decode_prefix(body).expect("a response can be decoded");
     let node = fleet.node(host);
     let level = node.metadata().feature_level();
     let is_valid = match request {
+        // This query is valid at every feature level.
         Request::Uncertified => true,
         _ if level < TOKENS_LEVEL => false,
         // An admission is valid only as a request of its own, not as a plain change.
@@ -149,8 +170,8 @@ fn send_and_check(fleet: &mut Fleet, host: u64, request: &Request) -> Option<Res
         Request::AdmitProved(_, signature) => *signature == valid_signature(),
         Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
     };
-    let is_refused = matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
-    assert!(is_valid || is_refused, "{response:?} at level {level} to the invalid {request:?}");
+    let is_granted = !matches!(response, Response::Pending | Response::Refused | Response::NeedsProof);
+    assert!(is_valid || !is_granted, "{response:?} at level {level} to the invalid {request:?}");
     let is_or_was_member =
         |request_id| node.membership().is_some_and(|membership| membership.has_known(request_id));
     if let Response::Admitted(admitted_node) = response {

@@ -1,4 +1,4 @@
-//! Backs up a store, and restores intact, damaged and forged copies of the backup into drawn directories.
+//! Backs up a store, and restores intact, damaged and forged copies of the backup into directories with random contents.
 
 use bytes::Bytes;
 use rivven_cluster::KeyValue;
@@ -26,9 +26,12 @@ use crate::kit::runtime::choice::{below, pick};
 
 /// Length of the header of a backup file.
 const HEADER_BYTES: usize = 12;
-/// Position of the format's number in the header.
+/// Offset of the format version in the header.
 const FORMAT_OFFSET: usize = 8;
+/// Length of the header of a chunk: the length of its body, and its checksum.
 const CHUNK_HEADER_BYTES: usize = 16;
+const RESTORES_PER_BACKUP: usize = 5;
+/// The wall clock during each restore. Its value does not matter.
 const RESTORE_TIME: WallSeconds = WallSeconds(200_000_000);
 
 /// The node that has written the backup.
@@ -42,9 +45,10 @@ enum Chunk {
     Head(Box<Head>),
     /// Changes that rebuild the logs of partitions.
     Part(Vec<Change>),
+    /// The last chunk, with the number of parts before it.
     End(u64),
     Database(Bytes),
-    /// Begins a backup that has the records of all partitions.
+    /// Begins the backup of a whole cluster, which has the records of all partitions and which any member can restore.
     OfCluster,
     Snapshot(Bytes),
     Entries(Vec<Entry>),
@@ -62,13 +66,15 @@ struct Head {
     formation_state: FormationState,
 }
 
-/// What happens to a backup before it is restored. The last two keep its checksums valid.
+/// What happens to a backup before it is restored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Corruption {
     Intact,
     BitFlipped,
     Truncated,
+    /// A chunk is removed, and the checksums are recomputed.
     ChunkMissing,
+    /// Changes to partition logs are altered, and the checksums are recomputed.
     ChangesForged,
 }
 
@@ -88,6 +94,7 @@ pub(super) fn back_up_and_restore<S: Storage>(
     open: impl Fn() -> Result<S, StorageError>,
 ) -> Result<(), StorageError> {
     let source_batches = read_all(&mut open()?)?;
+    // A gap stands for records that the store has lost.
     let has_gaps = source_batches.iter().any(|(_, batch)| is_gap(batch));
     let database_bytes = verify_database(&open()?.recover()?, &mut KeyValue::default());
     assert!(matches!(database_bytes, Ok(0)), "a state in memory has a database: {database_bytes:?}");
@@ -96,6 +103,7 @@ pub(super) fn back_up_and_restore<S: Storage>(
     if is_name_taken {
         directory.create("backup").expect("the disk is intact");
     }
+    // This form of backup fails at a gap, and does not overwrite a file.
     let strict_result = back_up_to(&mut open()?, &owner(), &directory, "backup");
     assert_eq!(
         strict_result.is_err(),
@@ -105,11 +113,12 @@ pub(super) fn back_up_and_restore<S: Storage>(
     assert_eq!(directory.has("backup"), is_name_taken || !has_gaps, "only a complete backup gets its name");
 
     let mut file = Vec::new();
-    let report = back_up_with(&mut open()?, None, &owner(), OnGap::Continue, &mut file)
+    let state_machine = None;
+    let report = back_up_with(&mut open()?, state_machine, &owner(), OnGap::Continue, &mut file)
         .expect("the store is readable");
     assert_eq!(!report.gaps.is_empty(), has_gaps, "a backup misreports its gaps");
-    run.marks.add(Mark::BackedUpWithGaps, has_gaps.into());
-    for _ in 0..5 {
+    run.marks.add_if(Mark::BackedUpWithGaps, has_gaps);
+    for _ in 0..RESTORES_PER_BACKUP {
         check_random_restore(run, &file, &source_batches);
     }
     Ok(())
@@ -136,8 +145,8 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], source_batches: &Ba
     ));
 
     check_verification(&file, corruption);
-    let open = |file| Backup::<&[u8]>::open(file, &target_owner).map(|backup| backup.at(RESTORE_TIME));
-    let Ok(backup) = open(&file) else {
+    let open_backup = || Backup::open(&file[..], &target_owner).map(|backup| backup.at(RESTORE_TIME));
+    let Ok(backup) = open_backup() else {
         assert!(corruption != Corruption::Intact || !may_restore, "an intact backup cannot be opened");
         return;
     };
@@ -154,29 +163,48 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], source_batches: &Ba
     if !counts_as_empty {
         let pending_change_count = directory.pending();
         assert_eq!(pending_change_count, 0, "a restore changes a used directory");
-        return run.marks.add(Mark::DirectoryRefused, 1);
+        run.marks.add(Mark::DirectoryRefused, 1);
+        return;
     }
     assert_eq!(
-        open(&file).and_then(Backup::preview).is_ok(),
+        open_backup().and_then(Backup::preview).is_ok(),
         result.is_ok(),
         "a preview misleads: {result:?}"
     );
-    assert!(
-        corruption == Corruption::ChangesForged || result.is_ok() == (corruption == Corruption::Intact),
-        "{corruption:?}: {result:?}"
-    );
-    let open_result = open_or_quarantine(&directory, |folder| open_store_as(folder, &target_owner));
-    if result.is_err() {
-        assert!(
-            matches!(open_result, Err(StorageError::Unfinished { .. })),
-            "a node starts after a failed restore"
-        );
-        let retry = Backup::read(intact_backup).and_then(|backup| {
-            backup.at(RESTORE_TIME).restore_to(&directory, |folder| open_store_as(folder, &owner()))
-        });
-        retry.expect("a failed restore can be repeated");
-        return run.marks.add(Mark::BackupRejected, 1);
+    // Forged changes may happen to form a valid log.
+    let is_forged = corruption == Corruption::ChangesForged;
+    if !is_forged {
+        let is_intact = corruption == Corruption::Intact;
+        assert!(result.is_ok() == is_intact, "{corruption:?}: {result:?}");
     }
+    if result.is_err() {
+        check_failed_restore(&directory, &target_owner, intact_backup);
+        run.marks.add(Mark::BackupRejected, 1);
+        return;
+    }
+    let restored_batches = read_restored_store(&directory, &target_owner);
+    // The backup of a cluster restores only the partitions that its metadata lists, and this metadata lists none.
+    let expected_batches = if is_cluster_backup { &[] } else { &source_batches[..] };
+    assert!(is_forged || restored_batches == expected_batches, "a restore yields other batches");
+    run.marks.add(Mark::Restored, 1);
+}
+
+/// Checks that no node starts in the directory of a failed restore, and that the restore can be repeated there.
+fn check_failed_restore(directory: &SimFolder, target_owner: &Owner, intact_backup: &[u8]) {
+    let open_result = open_or_quarantine(directory, |folder| open_store_as(folder, target_owner));
+    assert!(
+        matches!(open_result, Err(StorageError::Unfinished { .. })),
+        "a node starts after a failed restore"
+    );
+    let retry_result = Backup::read(intact_backup).and_then(|backup| {
+        backup.at(RESTORE_TIME).restore_to(directory, |folder| open_store_as(folder, &owner()))
+    });
+    retry_result.expect("a failed restore can be repeated");
+}
+
+/// Checks that a restored node starts as the only voter, and returns its batches.
+fn read_restored_store(directory: &SimFolder, target_owner: &Owner) -> Batches {
+    let open_result = open_or_quarantine(directory, |folder| open_store_as(folder, target_owner));
     let (mut store, recovered) = open_result.expect("a restored store opens");
     recovered.check(target_owner.node).expect("a restored node starts");
     let snapshot = recovered.snapshot.expect("a restored store is not quarantined");
@@ -184,32 +212,25 @@ fn check_random_restore(run: &mut Run, intact_backup: &[u8], source_batches: &Ba
         snapshot.membership.voters().iter().eq([&target_owner.node]),
         "a restored node is not the only voter"
     );
-    let restored_batches = read_logs(&mut store, &recovered.logs).expect("a restored store is readable");
-    // The metadata of this cluster has no partitions.
-    let expected_batches = if is_cluster_backup { &[] } else { &source_batches[..] };
-    assert!(
-        corruption == Corruption::ChangesForged || restored_batches == expected_batches,
-        "a restore yields other batches"
-    );
-    run.marks.add(Mark::Restored, 1);
+    read_logs(&mut store, &recovered.logs).expect("a restored store is readable")
 }
 
 /// Checks that `verify` rejects exactly the backups with invalid checksums or lengths. A missing chunk may go either way.
 fn check_verification(file: &[u8], corruption: Corruption) {
     let is_damaged = matches!(corruption, Corruption::BitFlipped | Corruption::Truncated);
     let is_verified = Backup::read(file).and_then(Backup::verify).is_ok();
-    assert!(
-        corruption == Corruption::ChunkMissing || is_verified != is_damaged,
-        "`verify` misjudges a backup: {corruption:?}"
-    );
+    if corruption != Corruption::ChunkMissing {
+        assert!(is_verified != is_damaged, "`verify` misjudges a backup: {corruption:?}");
+    }
 }
 
-/// Puts drawn files into a directory. Returns whether it still counts as vacant.
+/// Puts random files into a directory. Returns whether a restore must still treat it as empty.
 fn populate_directory(rng: &mut Stream, directory: &SimFolder) -> Result<bool, BackupError> {
     let mut counts_as_empty = true;
     if rng.chance(1, 2) {
         let mut store = open_store_as(directory.attach(), &owner())?;
         assert!(back_up(&mut store, &owner(), &mut Vec::new()).is_err(), "an empty store is backed up");
+        // A store counts as empty until a node has booted on it, even with the record that permits a bootstrap.
         if rng.chance(1, 2) {
             store.write(&Durable::founding_record(owner().node))?;
         }
@@ -229,7 +250,7 @@ fn populate_directory(rng: &mut Stream, directory: &SimFolder) -> Result<bool, B
     Ok(counts_as_empty)
 }
 
-/// Returns a copy of a node's backup with this damage.
+/// Returns a corrupted copy of a node's backup. With `is_cluster_backup`, the copy is converted to the backup of a cluster.
 fn corrupted_copy(
     rng: &mut Stream,
     intact_backup: &[u8],
@@ -239,28 +260,29 @@ fn corrupted_copy(
     let (header, mut rest) = intact_backup.split_at(HEADER_BYTES);
     let mut chunks = Vec::new();
     while let Some(body) = rest.get(CHUNK_HEADER_BYTES..) {
-        let (mut chunk, chunk_bytes) = codec::decode_prefix(body).expect("the backup is intact");
+        let (mut chunk, body_bytes) = codec::decode_prefix(body).expect("the backup is intact");
         if corruption == Corruption::ChangesForged
             && let Chunk::Part(changes) = &mut chunk
         {
             forge(rng, changes);
         }
         chunks.push(chunk);
-        rest = &body[chunk_bytes..];
+        rest = &body[body_bytes..];
     }
     if is_cluster_backup {
         let Chunk::Head(head) = &chunks[0] else { panic!("the backup of a node begins with its head") };
         let Head { snapshot, entries, .. } = (**head).clone();
-        // Turn the backup of a node into that of a cluster: two chunks go in front, and one before the end.
-        chunks.splice(..0, [Chunk::OfCluster, Chunk::Snapshot(snapshot.state)]);
+        chunks.insert(0, Chunk::OfCluster);
+        chunks.insert(1, Chunk::Snapshot(snapshot.state));
         assert!(entries.is_empty(), "the last snapshot covers all entries");
-        chunks.insert(chunks.len() - 1, Chunk::Copied(Vec::new(), Vec::new()));
+        let end_chunk_index = chunks.len() - 1;
+        chunks.insert(end_chunk_index, Chunk::Copied(Vec::new(), Vec::new()));
     }
     if corruption == Corruption::ChunkMissing {
         chunks.remove(below(rng, chunks.len()));
     }
     let mut file = header.to_vec();
-    // Each checksum is the seed of the next. The first seed is the number of the format, minus one.
+    // Each checksum is the seed of the next. The first seed is the format version minus one.
     let mut checksum = u64::from(header[FORMAT_OFFSET] - 1);
     for body in chunks.iter().map(codec::encode) {
         checksum = xxh3_64_with_seed(&body, checksum);
@@ -281,14 +303,17 @@ fn corrupted_copy(
 
 /// Empties a batch, swaps two changes, or removes a change.
 fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
-    let other_position = below(rng, changes.len());
+    let swap_index = below(rng, changes.len());
     // Half of the forgeries hit one of the first two changes.
-    let position = if rng.chance(1, 2) { other_position.min(1) } else { below(rng, changes.len()) };
-    match (rng.below(3), &mut changes[position].what) {
-        (0, What::Append(batch)) => batch.count = 0,
-        (1, _) => changes.swap(position, other_position),
-        _ => {
-            changes.remove(position);
-        }
+    let index = if rng.chance(1, 2) { swap_index.min(1) } else { below(rng, changes.len()) };
+    let roll = rng.below(3);
+    if roll == 0
+        && let What::Append(batch) = &mut changes[index].what
+    {
+        batch.count = 0;
+    } else if roll == 1 {
+        changes.swap(index, swap_index);
+    } else {
+        changes.remove(index);
     }
 }

@@ -4,15 +4,22 @@ use rivven_cluster::driver::{FileBytes as _, Folder as _, StorageError};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::layout::{self, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use super::layout::{self, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_PREFIX};
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::folder::SimFolder;
 use crate::kit::runtime::choice::{below, pick};
 
-// Positions in the header of a segment, which ends with its checksum.
+// Offsets in the header of a segment.
 const FORMAT_OFFSET: usize = 8;
 const OWNER_OFFSET: usize = 32;
-const CHECKSUM_BYTES: usize = 4;
+/// Offset of the checksum, which covers all fields before it.
+const CHECKSUM_OFFSET: usize = SEGMENT_HEADER_BYTES - size_of::<u32>();
+
+/// The byte with which a record's header is overwritten. Its value does not matter.
+const GARBAGE_BYTE: u8 = 0x5a;
+/// Parts of the names of the files that a fault can hit. Segments are drawn most often.
+const TARGET_PATTERNS: [&str; 7] =
+    [SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, SEGMENT_PREFIX, ".gap", "snapshot-", "checkpoint"];
 
 /// The errors that damage may cause. Each level includes those before it.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -93,24 +100,26 @@ impl Fault {
 /// The damage that a disk has suffered.
 #[derive(Default)]
 pub(super) struct Faults {
-    /// The kinds of damage in this run.
+    /// The kinds of faults that this run injects.
     pub(super) enabled_kinds: Vec<Fault>,
     /// Whether the log is that of a release whose writes had no seal, a checksum over everything but the payloads.
     pub(super) lacks_seals: bool,
     /// The worst damage that is not known to be repaired.
     pub(super) worst_severity: Severity,
-    /// The faults in each file.
+    /// The injected faults, by file name.
     pub(super) faults_by_file: SortedMap<String, Vec<Fault>>,
 }
 
 impl Faults {
     /// Checks that the damage explains an error.
     ///
-    /// An error that reports damage needs at least `severity`. Any other error needs [`Severity::FailsAnything`].
-    pub(super) fn assert_explains(&self, error: &StorageError, severity: Severity) {
-        let is_foreign = error.needs_correction() && self.enabled_kinds.contains(&Fault::ForeignHeader);
-        let is_damage = is_foreign || matches!(error, StorageError::Damaged { .. });
-        let required_severity = if is_damage { severity } else { Severity::FailsAnything };
+    /// An error that reports damage needs at least `severity_min`. Any other error needs [`Severity::FailsAnything`].
+    pub(super) fn assert_explains(&self, error: &StorageError, severity_min: Severity) {
+        // The store reports a foreign header as a mistake of the operator, not as damage.
+        let reports_foreign_header =
+            error.needs_correction() && self.enabled_kinds.contains(&Fault::ForeignHeader);
+        let reports_damage = reports_foreign_header || matches!(error, StorageError::Damaged { .. });
+        let required_severity = if reports_damage { severity_min } else { Severity::FailsAnything };
         assert!(
             self.worst_severity >= required_severity,
             "damage of severity {:?} costs {required_severity:?}: {error}",
@@ -130,33 +139,41 @@ impl Faults {
         let Some((name, offset)) = random_target(run, disk, fault) else { return };
         let Some(content) = disk.content(&name) else { return };
         let damageable_end = if name == newest_segment { last_write_offset } else { content.len() };
-        let destroys_last_write = name == newest_segment && fault.severity() == Severity::FailsAnything;
+        let destroys_last_write =
+            name == newest_segment && matches!(fault, Fault::TruncatedFile | Fault::DeletedFile);
         if offset >= damageable_end || destroys_last_write {
             return;
         }
         let rng = &mut run.rng;
         let overwrite = |bytes: &[u8]| {
-            layout::overwrite(disk, &name, offset, &bytes[..bytes.len().min(damageable_end - offset)])
+            let length = bytes.len().min(damageable_end - offset);
+            layout::overwrite(disk, &name, offset, &bytes[..length]);
         };
         match fault {
             Fault::PayloadBit | Fault::AnyBit => overwrite(&[content[offset] ^ (1 << rng.below(8))]),
             Fault::PayloadByte | Fault::HeaderByte => overwrite(&[!content[offset]]),
-            Fault::RecordHeader => overwrite(&[0x5a; RECORD_HEADER_BYTES]),
-            Fault::ZeroedRange => overwrite(&vec![0; 1 << rng.below(14)]),
-            Fault::MisdirectedWrite => overwrite(&content[below(rng, content.len())..]),
+            Fault::RecordHeader => overwrite(&[GARBAGE_BYTE; RECORD_HEADER_BYTES]),
+            Fault::ZeroedRange => {
+                // The length is a power of two, up to 8 KiB.
+                let length = 1 << rng.below(14);
+                overwrite(&vec![0; length]);
+            }
+            Fault::MisdirectedWrite => {
+                let source_offset = below(rng, content.len());
+                overwrite(&content[source_offset..]);
+            }
             Fault::ForeignHeader => {
-                let Some(mut header) =
-                    content.get(..SEGMENT_HEADER_BYTES - CHECKSUM_BYTES).map(<[u8]>::to_vec)
-                else {
-                    return;
-                };
-                header[*pick(rng, &[FORMAT_OFFSET, OWNER_OFFSET])] ^= 1;
+                let Some(fields) = content.get(..CHECKSUM_OFFSET) else { return };
+                let mut header = fields.to_vec();
+                let field_offset = *pick(rng, &[FORMAT_OFFSET, OWNER_OFFSET]);
+                header[field_offset] ^= 1;
                 header.extend(layout::crc32c(&header));
                 overwrite(&header);
             }
             Fault::WrongContent => {
-                let segments = layout::names_with_prefix(disk, "log-");
-                overwrite(&disk.content(pick(rng, &segments).as_str()).unwrap_or_default());
+                let segment_names = layout::segment_names(disk);
+                let source_name = pick(rng, &segment_names);
+                overwrite(&disk.content(source_name).unwrap_or_default());
             }
             Fault::UnreadableSector => disk.lose_sector(&name, offset),
             Fault::TruncatedFile => {
@@ -167,7 +184,7 @@ impl Faults {
         }
         disk.settle();
         run.print_event(format_args!("{fault:?} at byte {offset} of {name}"));
-        // A damaged checkpoint excuses no error.
+        // The store can do without its checkpoint, so damage to that file explains no error.
         if name != "checkpoint" {
             self.record_fault(name, fault);
         }
@@ -176,44 +193,51 @@ impl Faults {
     fn record_fault(&mut self, name: String, fault: Fault) {
         let file_faults = self.faults_by_file.entry(name).or_default();
         file_faults.push(fault);
-        let is_in_payloads =
+        let is_only_in_payloads =
             file_faults.iter().all(|fault| matches!(fault, Fault::PayloadBit | Fault::PayloadByte));
         let combined_severity = match file_faults[..] {
             // The store can correct such a fault only if it is the only one in its file.
             [Fault::PayloadBit | Fault::HeaderByte] => Severity::Harmless,
-            _ if is_in_payloads && !self.lacks_seals => Severity::FailsReads,
+            // A seal confirms the rest of a write, so damaged payloads cost only their own batches.
+            _ if is_only_in_payloads && !self.lacks_seals => Severity::FailsReads,
             _ => Severity::FailsStart,
         };
         self.worst_severity = self.worst_severity.max(combined_severity).max(fault.severity());
     }
 }
 
-/// Draws the file and the offset of a fault.
+/// Draws the file name and the offset of a fault. Returns `None` if the directory has no suitable place.
 fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(String, usize)> {
     let rng = &mut run.rng;
     if matches!(fault, Fault::PayloadBit | Fault::PayloadByte) {
         let live_batches = run.history.live_batches();
         let (_, batch) = pick_if_any(rng, &live_batches)?;
-        let (name, batch_start) = disk.locate(&batch.records, 0)?;
+        let spared_segment_count = 0;
+        let (name, batch_start) = disk.locate(&batch.records, spared_segment_count)?;
         return Some((name, batch_start + below(rng, batch.records.len())));
     }
-    let name_pattern = *pick(rng, &["log-", "log-", "log-", "log-", ".gap", "snapshot-", "checkpoint"]);
-    let mut names = layout::names_with_prefix(disk, "");
+    let name_pattern = *pick(rng, &TARGET_PATTERNS);
+    let mut names = layout::file_names(disk);
+    // The names of quarantined files begin with `damaged`.
     names.retain(|name| name.contains(name_pattern) && !name.starts_with("damaged"));
     let name = pick_if_any(rng, &names)?.clone();
     let content = disk.content(&name)?;
     let records = layout::record_ranges(&content);
-    // `None` stands for a place that need not be in a record.
+    // The index after the last record gives `None`, which stands for a place that need not be in a record.
     let record = records.get(below(rng, records.len() + 1));
     let offset = match (fault, record) {
-        (Fault::HeaderByte, _) if records.is_empty() || name_pattern != "log-" => return None,
+        (Fault::HeaderByte, _) if records.is_empty() || name_pattern != SEGMENT_PREFIX => return None,
         (Fault::HeaderByte, Some(record)) => record.start + below(rng, RECORD_HEADER_BYTES),
         (Fault::HeaderByte, None) => below(rng, SEGMENT_HEADER_BYTES),
         (Fault::ForeignHeader | Fault::WrongContent, _) => 0,
         (Fault::RecordHeader, Some(record)) => record.start,
         (_, Some(record)) => record.start + below(rng, record.len()),
-        // The shift moves half of these faults into the first 256th of the file.
-        (_, None) => below(rng, content.len().max(1)) >> *pick(rng, &[0, 8]),
+        (_, None) => {
+            let uniform_offset = below(rng, content.len().max(1));
+            // Half of these faults hit the first 256th of the file.
+            let divisor = *pick(rng, &[1, 256]);
+            uniform_offset / divisor
+        }
     };
     Some((name, offset))
 }

@@ -16,10 +16,15 @@ use rivven_cluster::time::WallSeconds;
 use crate::cluster::storage::resumed::has_extents;
 use crate::cluster::storage::suite::{Life, Step, carry_out};
 
-/// A partition that [`Life`] never changes, so that its batches grow old.
+/// A partition that the random operations never change, so that its batches grow old.
 pub(super) const QUIET_PARTITION: PartitionId = PartitionId { topic: TopicId::new(8), number: 0 };
 
-/// Batches in the order of their partitions and offsets.
+/// Size of the application state in a snapshot whose content does not matter.
+pub(super) const EMPTY_STATE_BYTES: usize = 0;
+/// Distance from the last snapshot to an installed one. It exceeds the number of log entries in between.
+const SNAPSHOT_INDEX_JUMP: u64 = 1000;
+
+/// Record batches with their partitions, in the order of the partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
 
 /// The batches that [`History::append`] writes.
@@ -34,9 +39,9 @@ pub(super) struct Appends {
 pub(super) struct History {
     /// Generates the writes, and models the state that they lead to.
     pub(super) model: Life,
-    /// The state before the last write, while a crash can undo that write.
+    /// `None` once a crash can no longer undo the last write.
     pub(super) model_before_last_write: Option<Life>,
-    /// Every batch that was ever appended, as its leader wrote it.
+    /// Every batch that was ever appended, as its leader wrote it, by its partition, epoch and first offset.
     pub(super) appended_batches: SortedMap<(PartitionId, LeaderEpoch, Offset), Batch>,
     /// Epoch of the next batch. It grows whenever offsets may be reused.
     epoch: LeaderEpoch,
@@ -52,7 +57,7 @@ impl History {
         }
     }
 
-    /// Performs the next drawn operation.
+    /// Performs the next random operation of the model.
     pub(super) fn perform_next_step(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
         match self.model.step() {
             Step::Write(write_batch) => self.write(store, write_batch),
@@ -60,13 +65,15 @@ impl History {
         }
     }
 
-    /// Writes a batch. As in a cluster, an epoch and an offset identify a record.
+    /// Applies a write to the model and to the store.
+    ///
+    /// It sets the epochs of the appended batches so that, as in a cluster, an epoch and an offset identify a record.
     pub(super) fn write(
         &mut self,
         store: &mut impl Storage,
         mut write_batch: WriteBatch,
     ) -> Result<(), StorageError> {
-        // The generator also lowers high watermarks, which a node never does.
+        // The changes of high watermarks are dropped, because the model also lowers them, which a node never does.
         write_batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
         for change in &mut write_batch.logs {
             if let What::Append(appended) = &mut change.what {
@@ -88,10 +95,12 @@ impl History {
     pub(super) fn append(&mut self, store: &mut impl Storage, appends: Appends) -> Result<(), StorageError> {
         let Appends { count, bytes_each } = appends;
         let log_end = self.model.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
-        let append_change = |number| {
-            let first_offset = log_end.plus(number);
+        let append_change = |batch_number| {
+            // Each batch has one record.
+            let first_offset = log_end.plus(batch_number);
             // The value repeats the offset, so that each batch is distinctive.
-            let value = first_offset.value().to_le_bytes().repeat(bytes_each / size_of::<u64>()).into();
+            let offset_bytes = first_offset.value().to_le_bytes();
+            let value = offset_bytes.repeat(bytes_each / offset_bytes.len()).into();
             let records = records::encode(&[Record { key: None, value }]);
             let batch = Batch {
                 first: first_offset,
@@ -113,23 +122,22 @@ impl History {
         store: &mut impl Storage,
         state_bytes: usize,
     ) -> Result<(), StorageError> {
+        // The installed snapshot supersedes one that was saved but not used yet.
         self.model.take_saved();
         let Durable { snapshot, hard_state, .. } = &self.model.durable;
         let previous_snapshot = snapshot.clone().expect("the node is a member");
         let position = Position {
-            index: LogIndex::new(previous_snapshot.at.index.value() + 1000),
+            index: LogIndex::new(previous_snapshot.at.index.value() + SNAPSHOT_INDEX_JUMP),
             term: hard_state.term,
         };
-        let snapshot = Some(Snapshot {
-            at: position,
-            state: ClusterState::default().snapshot(&Bytes::from(vec![7; state_bytes])),
-            ..previous_snapshot
-        });
+        let application_state = Bytes::from(vec![7; state_bytes]);
+        let state = ClusterState::default().snapshot(&application_state);
+        let snapshot = Some(Snapshot { at: position, state, ..previous_snapshot });
         let hard_state = Some(HardState { commit: position.index, ..*hard_state });
         self.write(store, WriteBatch { snapshot, hard_state, ..WriteBatch::default() })
     }
 
-    /// Checks what a start has found, and undoes the last write if a crash has lost it.
+    /// Checks the state that a store has recovered. If a crash has lost the last write, the model is rolled back first.
     pub(super) fn check_recovered_state(&mut self, recovered: &Durable) {
         if let Some(previous_model) = self.model_before_last_write.take()
             && !self.matches_model(recovered)
@@ -140,6 +148,7 @@ impl History {
         assert!(self.matches_model(recovered), "a start finds a state other than the one that was written");
     }
 
+    /// Compares a state with the model. Of the partition logs, it compares only the offsets, epochs and high watermarks.
     fn matches_model(&self, recovered: &Durable) -> bool {
         let without_partitions = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
         without_partitions(recovered) == without_partitions(&self.model.durable)
@@ -149,13 +158,17 @@ impl History {
     /// Returns the batches that are not deleted.
     pub(super) fn live_batches(&self) -> Batches {
         let mut live_batches = Vec::new();
-        for (partition, log) in self.model.records.iter().filter(|(_, log)| log.start() < log.end()) {
-            live_batches.extend(log.batches().map(|entry| (partition, entry.batch(entry.records.clone()))));
+        for (partition, log) in self.model.records.iter() {
+            let has_live_records = log.start() < log.end();
+            if has_live_records {
+                let batches = log.batches().map(|header| header.batch(header.records.clone()));
+                live_batches.extend(batches.map(|batch| (partition, batch)));
+            }
         }
         live_batches
     }
 
-    /// Returns the batches of a range as their leader wrote them, even if this node has truncated one in the middle.
+    /// Returns the batches in `from..until` as their leader wrote them, even if this node has truncated one in the middle.
     pub(super) fn original_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
         let stored_batches = self.model.records.read(&Read { partition, from, until, bytes: usize::MAX });
         stored_batches
@@ -169,22 +182,28 @@ impl History {
         let live_batches = self.live_batches();
         let (gaps, found_batches): (Vec<_>, Vec<_>) =
             read_batches.iter().partition(|(_, batch)| is_gap(batch));
+        // A batch is lost if its last record is in a gap.
         let is_lost = |(partition, batch): &(PartitionId, Batch)| {
-            gaps.iter()
-                .any(|(id, gap)| id == partition && gap.first < batch.end() && batch.end() <= gap.end())
+            gaps.iter().any(|(gap_partition, gap)| {
+                gap_partition == partition && gap.first < batch.end() && batch.end() <= gap.end()
+            })
         };
-        let describe = |batches: &Batches| {
-            Vec::from_iter(batches.iter().map(|(id, batch)| {
-                format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len())
-            }))
-        };
+        let surviving_batches = live_batches.iter().filter(|batch| !is_lost(batch));
         assert!(
-            live_batches.iter().filter(|batch| !is_lost(batch)).eq(found_batches),
+            surviving_batches.eq(found_batches),
             "a full read returns {:?}, not {:?}",
             describe(read_batches),
             describe(&live_batches)
         );
     }
+}
+
+/// Returns the partition, the offsets and the size of each batch, for a failure message.
+fn describe(batches: &Batches) -> Vec<String> {
+    batches
+        .iter()
+        .map(|(id, batch)| format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len()))
+        .collect()
 }
 
 /// Returns whether a batch stands for records that the store has lost.
@@ -198,20 +217,21 @@ pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError
     read_logs(store, &logs)
 }
 
-/// Reads all batches of a store that is already recovered.
+/// Reads all batches of a store that is already recovered, and checks that a read can be stopped early.
 pub(super) fn read_logs(store: &mut impl Storage, logs: &Logs<()>) -> Result<Batches, StorageError> {
     let mut read_batches = Vec::new();
+    // The visitor returns whether the read continues.
     store.read_all(logs, &mut |partition, batch| {
         read_batches.push((partition, batch));
         true
     })?;
-    // A visitor that returns `false` ends the read.
     let mut visit_count = 0;
     store.read_all(logs, &mut |_, _| {
         visit_count += 1;
         false
     })?;
-    assert_eq!(visit_count, read_batches.len().min(1), "a read continues after its visitor has declined");
+    let expected_visit_count = if read_batches.is_empty() { 0 } else { 1 };
+    assert_eq!(visit_count, expected_visit_count, "a read continues after its visitor has declined");
     read_batches.sort_by_key(|(partition, _)| *partition);
     Ok(read_batches)
 }

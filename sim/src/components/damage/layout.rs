@@ -1,4 +1,4 @@
-//! The files of a segment log, as far as it takes to place damage and to imitate other releases.
+//! The file format of a segment log, as far as it is needed to place damage and to imitate an earlier release.
 
 use core::ops::Range;
 
@@ -8,6 +8,8 @@ use rivven_cluster::wire::codec;
 
 use crate::cluster::storage::folder::SimFolder;
 
+/// Prefix of the file names of segments, and of the small `.gap` files that replace damaged segments.
+pub(super) const SEGMENT_PREFIX: &str = "log-";
 pub(super) const SEGMENT_HEADER_BYTES: usize = 44;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 const FIRST_RECORD_OFFSET: usize = 4096;
@@ -15,30 +17,40 @@ const FIRST_RECORD_OFFSET: usize = 4096;
 pub(super) const RECORD_ALIGNMENT: usize = 8;
 /// The segment's number and salt in its header.
 const NUMBER_AND_SALT: Range<usize> = 16..32;
-/// The part of a record's header that its checksums cover.
-const SERIAL_AND_PREVIOUS_CHECKSUM: Range<usize> = 8..20;
 /// The reversed polynomial of CRC-32C.
-const CASTAGNOLI: u32 = 0x82F6_3B78;
+const CRC32C_POLYNOMIAL: u32 = 0x82F6_3B78;
 
-// The checksums in the header of a record: that of the record, that of the previous record, and that of the header.
+// Byte ranges in the header of a record, which begins with the length of the body.
 const RECORD_CHECKSUM: Range<usize> = 4..8;
+const SERIAL_NUMBER: Range<usize> = 8..16;
 const PREVIOUS_CHECKSUM: Range<usize> = 16..20;
 const HEADER_CHECKSUM: Range<usize> = 20..RECORD_HEADER_BYTES;
 
+pub(super) fn file_names(disk: &SimFolder) -> Vec<String> {
+    disk.attach().list().expect("the directory is readable")
+}
+
+/// Returns the names of the segments and gap files, oldest first.
+pub(super) fn segment_names(disk: &SimFolder) -> Vec<String> {
+    names_with_prefix(disk, SEGMENT_PREFIX)
+}
+
 pub(super) fn names_with_prefix(disk: &SimFolder, prefix: &str) -> Vec<String> {
-    let mut names = disk.attach().list().expect("the directory is readable");
+    let mut names = file_names(disk);
     names.retain(|name| name.starts_with(prefix));
     names
 }
 
+/// Durably overwrites a part of a file, so that no crash undoes it.
 pub(super) fn overwrite(disk: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
     let mut file = disk.attach().open(name).expect("the file exists");
-    // Damage needs no free space, also where the file has a hole.
+    // The limit on free space does not apply to damage, even if that fills a hole in the file.
     let result = disk.without_limit(|| file.write(to_u64(offset), bytes));
     result.and_then(|()| file.sync()).expect("the disk is sound");
     disk.settle();
 }
 
+/// Durably deletes a file.
 pub(super) fn remove(disk: &SimFolder, name: &str) {
     disk.attach().remove(name).and_then(|()| disk.attach().sync()).expect("the directory is writable");
     disk.settle();
@@ -64,43 +76,59 @@ pub(super) fn record_ranges(segment: &[u8]) -> Vec<Range<usize>> {
 }
 
 /// Rewrites an intact log as a release without seals would have written it.
+///
+/// A *seal* is a second checksum in a record, which covers everything but the payloads.
 pub(super) fn remove_seals(disk: &SimFolder) {
-    // A seal is encoded as the high watermark of partition `u32::MAX` of topic 0, so its encoding begins with these bytes.
-    let seal_prefix = codec::encode(&(0_u64, u32::MAX, 2_u32, 4_u32));
+    let seal_prefix = seal_prefix();
     let mut previous_checksum = [0; 4];
-    for name in names_with_prefix(disk, "log-") {
+    for name in segment_names(disk) {
         let mut bytes = disk.content(&name).expect("the file is listed").to_vec();
         let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
         for record in record_ranges(&bytes) {
-            let offset = to_u64(record.start).to_le_bytes();
+            let record_offset = to_u64(record.start).to_le_bytes();
             let (header, body) = bytes[record].split_at_mut(RECORD_HEADER_BYTES);
             if let Some(seal_offset) =
                 body.windows(seal_prefix.len()).position(|window| window == seal_prefix)
             {
-                // With topic 1 instead of 0, the change is no seal and has no effect.
+                // The first byte is the topic. With topic 1, the change is not a seal, and has no effect.
                 body[seal_offset] = 1;
             }
             header[PREVIOUS_CHECKSUM].copy_from_slice(&previous_checksum);
-            let checksum_prefix =
-                [&number_and_salt[..], &offset, &header[SERIAL_AND_PREVIOUS_CHECKSUM], &[0; 4]].concat();
-            previous_checksum = crc32c(&[&checksum_prefix[..], body].concat());
-            header[RECORD_CHECKSUM].copy_from_slice(&previous_checksum);
-            let header_checksum = crc32c(
-                &[&checksum_prefix[..], &to_u64(body.len()).to_le_bytes(), &previous_checksum].concat(),
-            );
+            // Both checksums begin with these 64-bit fields, so the previous checksum is padded.
+            let padding = [0; 4];
+            let common_fields =
+                [&number_and_salt[..], &record_offset, &header[SERIAL_NUMBER], &previous_checksum, &padding]
+                    .concat();
+            let record_checksum = crc32c(&[&common_fields[..], body].concat());
+            let body_length = to_u64(body.len()).to_le_bytes();
+            let header_checksum = crc32c(&[&common_fields[..], &body_length, &record_checksum].concat());
+            header[RECORD_CHECKSUM].copy_from_slice(&record_checksum);
             header[HEADER_CHECKSUM].copy_from_slice(&header_checksum);
+            previous_checksum = record_checksum;
         }
         overwrite(disk, &name, 0, &bytes);
     }
+    // The checkpoint describes the log as it was before the rewrite.
     remove(disk, "checkpoint");
 }
 
+/// Returns the first bytes of each seal, which is encoded as the high watermark of a partition that cannot exist.
+fn seal_prefix() -> Vec<u8> {
+    let topic = 0_u64;
+    let partition = u32::MAX;
+    // The variant indexes of the library's `LogOperation::Change` and `What::Committed`.
+    let change_variant = 2_u32;
+    let committed_variant = 4_u32;
+    codec::encode(&(topic, partition, change_variant, committed_variant))
+}
+
+/// Returns the CRC-32C of the bytes, in little-endian order.
 pub(super) fn crc32c(bytes: &[u8]) -> [u8; 4] {
     let mut crc = u32::MAX;
     for byte in bytes {
         crc ^= u32::from(*byte);
         for _ in 0..8 {
-            crc = (crc >> 1) ^ ((crc & 1) * CASTAGNOLI);
+            crc = if crc & 1 == 1 { (crc >> 1) ^ CRC32C_POLYNOMIAL } else { crc >> 1 };
         }
     }
     (!crc).to_le_bytes()

@@ -18,22 +18,24 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::{SEGMENT_BYTES, owner};
 use crate::kit::runtime::choice::below;
 
-/// The prefix of the names of a store that is not quarantined.
+/// A quarantine adds a prefix to the names of a store's files. This one selects the store that is not quarantined.
 pub(super) const NO_QUARANTINE_PREFIX: &str = "";
 /// The salt of any segment that is created here. Its value does not matter.
 const SALT: u64 = 0;
 
+/// Opens a store as a starting node does: from its checkpoint, if it has one.
 pub(super) fn open_store<F: Folder>(folder: F) -> Result<SegmentStorage<F>, StorageError> {
     SegmentStorage::resume_sized(folder, &owner(), SALT, SEGMENT_BYTES, |_progress| {})
 }
 
-/// Runs a drawn tool on a copy of the directory.
+/// Runs a random offline tool on a copy of the directory.
 pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     let copy = disk.duplicate();
     if run.rng.chance(1, 3) {
         layout::remove(&copy, "checkpoint");
     }
-    run.print_event(format_args!("an operator inspects {:?}", layout::names_with_prefix(&copy, "")));
+    run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&copy)));
+    // The first two checks judge their errors themselves.
     let result = match run.rng.below(5) {
         0 => return check_salvage(run, &copy, faults, NO_QUARANTINE_PREFIX),
         1 => return check_partial_copy(run, &copy),
@@ -45,19 +47,23 @@ pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) 
     }
 }
 
+/// Checks that a replay of all segments, which ignores the checkpoint, finds the state of the model.
 fn check_full_replay(run: &Run, copy: SimFolder) -> Result<(), StorageError> {
     let recovered = SegmentStorage::open(ReadOnly(copy), &owner(), SALT)?.recover()?;
     assert!(recovered == run.history.model.durable, "a full replay finds another state");
     Ok(())
 }
 
+/// Checks that a verification succeeds only if all live batches are intact, and that it counts them correctly.
 fn check_verification(run: &mut Run, copy: SimFolder) -> Result<(), StorageError> {
     let mut store = open_store(ReadOnly(copy))?;
     let durable = store.recover()?;
     run.history.check_recovered_state(&durable);
     let read_batches = read_logs(&mut store, &durable.logs)?;
     run.history.check_batches(&read_batches);
-    let surveyed_count: u64 = store.survey()?.sizes.values().map(|(batch_count, _)| batch_count).sum();
+    // The survey fails at any damage, so from here on no batch may be lost.
+    let survey = store.survey()?;
+    let surveyed_count: u64 = survey.sizes.values().map(|(batch_count, _bytes)| batch_count).sum();
     assert!(read_batches == run.history.live_batches(), "a verification overlooks lost records");
     assert_eq!(surveyed_count, to_u64(read_batches.len()), "a verification miscounts the batches");
     Ok(())
@@ -65,11 +71,13 @@ fn check_verification(run: &mut Run, copy: SimFolder) -> Result<(), StorageError
 
 /// Checks that a store without its first segments is rejected, unless it no longer needs them.
 fn check_partial_copy(run: &mut Run, copy: &SimFolder) {
-    let segment_names = layout::names_with_prefix(copy, "log-");
-    for name in &segment_names[..=below(&mut run.rng, segment_names.len())] {
+    let segment_names = layout::segment_names(copy);
+    let missing_count = 1 + below(&mut run.rng, segment_names.len());
+    for name in &segment_names[..missing_count] {
         layout::remove(copy, name);
     }
     let snapshot_names = layout::names_with_prefix(copy, "snapshot-");
+    // Without a snapshot or a spare segment file, what remains could rightly pass for a new store.
     if snapshot_names.is_empty() {
         return;
     }
@@ -78,7 +86,7 @@ fn check_partial_copy(run: &mut Run, copy: &SimFolder) {
             layout::remove(copy, &name);
         }
     }
-    run.print_event(format_args!("only {:?} were copied", layout::names_with_prefix(copy, "")));
+    run.print_event(format_args!("only {:?} were copied", layout::file_names(copy)));
     if let Ok(recovered) = open_store(copy.attach()).and_then(|mut store| store.recover()) {
         run.history.check_recovered_state(&recovered);
     }
@@ -89,9 +97,11 @@ fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_pr
     let mut salvage = match Salvage::read(ReadOnly(disk.attach()), &owner(), quarantine_prefix) {
         Ok(salvage) => salvage,
         Err(StorageError::Open { .. }) => {
+            // The salvage has found no log, so no segment may have intact records.
             for name in layout::names_with_prefix(disk, &format!("{quarantine_prefix}log-")) {
+                let original_name = &name[quarantine_prefix.len()..];
                 let is_damaged = faults.worst_severity >= Severity::OutlastsScrub
-                    || faults.faults_by_file.contains_key(&name[quarantine_prefix.len()..]);
+                    || faults.faults_by_file.contains_key(original_name);
                 let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
                 assert!(is_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
@@ -106,7 +116,8 @@ fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_pr
     for (partition, batch) in &read_batches {
         let original = &run.history.appended_batches[&(*partition, batch.epoch, batch.first)];
         // A truncation may have lowered the count of a batch.
-        assert!(Batch { count: original.count, ..batch.clone() } == *original, "a salvage invents a batch");
+        let untruncated_batch = Batch { count: original.count, ..batch.clone() };
+        assert!(untruncated_batch == *original, "a salvage invents a batch");
     }
     for [(partition, batch), (next_partition, next_batch)] in read_batches.array_windows() {
         if partition == next_partition {
@@ -117,32 +128,22 @@ fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_pr
         faults.worst_severity > Severity::Harmless || read_batches == run.history.live_batches(),
         "a salvage loses intact batches"
     );
-    run.marks.add(Mark::Salvaged, (salvage.lost_writes() > 0).into());
+    run.marks.add_if(Mark::Salvaged, salvage.lost_writes() > 0);
 }
 
 /// Checks that a rejected store never passes for a fresh or an older one, even if its quarantine is interrupted.
 pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     disk.settle();
     let is_interrupted = run.rng.chance(1, 3);
+    // A store that an operator's correction would make usable is not quarantined.
     if is_interrupted && open_store(disk.attach()).is_err_and(|error| !error.needs_correction()) {
-        quarantine_store(&disk.attach()).expect("the directory is writable");
-        disk.cut(Cut::Torn, &mut run.rng);
-        let had_marker = is_being_quarantined(&disk.attach());
-        let mut disk_faults = disk.disk_faults();
-        disk_faults.fails_next_sync = true;
-        disk.set_disk_faults(disk_faults);
-        assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
-        assert_eq!(
-            is_being_quarantined(&disk.attach()),
-            had_marker,
-            "a failed quarantine changes the marker"
-        );
+        interrupt_quarantine(run, disk);
     }
     // The first quarantine prefixes the names with `damaged.1.`, and a second one would use `damaged.2.`.
-    let segment_names =
-        [layout::names_with_prefix(disk, "log-"), layout::names_with_prefix(disk, "damaged.1.log-")].concat();
+    let segment_count =
+        layout::segment_names(disk).len() + layout::names_with_prefix(disk, "damaged.1.log-").len();
     match open_or_quarantine(&disk.attach(), open_store) {
-        Ok((_, recovered)) => {
+        Ok((_store, recovered)) => {
             assert_eq!(recovered.standing, FormationState::Damaged, "a quarantine leaves no trace")
         }
         Err(error) => {
@@ -152,10 +153,22 @@ pub(super) fn check_quarantine(run: &mut Run, disk: &SimFolder, faults: &Faults)
     }
     disk.settle();
     run.marks.add(Mark::Quarantined, 1);
-    let is_whole = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_names.len()
+    let is_whole = layout::names_with_prefix(disk, "damaged.1.log-").len() == segment_count
         && layout::names_with_prefix(disk, "damaged.2.").is_empty();
     assert!(is_whole, "a quarantine splits the store, so that no salvage can read it");
     check_salvage(run, disk, faults, "damaged.1.");
+}
+
+/// Interrupts a quarantine with a power loss, and checks that a retry whose sync fails leaves the marker file as it is.
+fn interrupt_quarantine(run: &mut Run, disk: &SimFolder) {
+    quarantine_store(&disk.attach()).expect("the directory is writable");
+    disk.cut(Cut::Torn, &mut run.rng);
+    let had_marker = is_being_quarantined(&disk.attach());
+    let mut disk_faults = disk.disk_faults();
+    disk_faults.fails_next_sync = true;
+    disk.set_disk_faults(disk_faults);
+    assert!(quarantine_store(&disk.attach()).is_err(), "a quarantine ignores a failed sync");
+    assert_eq!(is_being_quarantined(&disk.attach()), had_marker, "a failed quarantine changes the marker");
 }
 
 /// Backs up the store, or what a salvage finds in it, and restores the backup.

@@ -1,4 +1,4 @@
-//! Further faults, each on a copy of the directory, so that the run continues whatever they destroy.
+//! *Probes* inject a fault into a copy of the directory and check the result, so the run continues whatever they destroy.
 
 use rivven_cluster::driver::{ReadOnly, Salvage, Storage, StorageError};
 use rivven_cluster::node::WriteBatch;
@@ -13,7 +13,10 @@ use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::storage::suite::owner;
 use crate::kit::runtime::choice::pick;
 
-/// Runs a drawn probe, if the store is intact.
+/// Number of scrub steps that a pass may need in addition to one for each segment.
+const EXTRA_SCRUB_STEPS: usize = 4;
+
+/// Runs a random probe, if the store is intact.
 pub(super) fn run_random_probe(run: &mut Run, disk: &SimFolder, faults: &Faults) {
     if faults.worst_severity > Severity::Harmless {
         return;
@@ -27,9 +30,11 @@ pub(super) fn run_random_probe(run: &mut Run, disk: &SimFolder, faults: &Faults)
     result.expect("the faults of a probe do not explain this error");
 }
 
-/// Checks that a log without the segments after a gap cannot start, but that those before it can be salvaged.
+/// Checks that a log without the segments after a gap cannot be opened, but that those before the gap can be salvaged.
+///
+/// A gap is a `.gap` file, with which a scrub has replaced a damaged segment.
 fn check_log_ending_in_gap(copy: &SimFolder) -> Result<(), StorageError> {
-    let segment_names = layout::names_with_prefix(copy, "log-");
+    let segment_names = layout::segment_names(copy);
     let Some(gap_position) = segment_names.iter().position(|name| name.ends_with(".gap")) else {
         return Ok(());
     };
@@ -38,14 +43,15 @@ fn check_log_ending_in_gap(copy: &SimFolder) -> Result<(), StorageError> {
     }
     assert!(open_store(copy.attach()).is_err(), "a log that ends with a gap starts");
     let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX);
-    assert_eq!(salvage.is_ok(), gap_position > 0, "a salvage misjudges the segments before a gap");
+    let has_earlier_segments = gap_position > 0;
+    assert_eq!(salvage.is_ok(), has_earlier_segments, "a salvage misjudges the segments before a gap");
     Ok(())
 }
 
-/// Checks that a salvage returns no records that decay after it has listed them.
+/// Checks that a salvage returns no records that are corrupted after it has scanned the log.
 fn check_corruption_during_salvage(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
     let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX)?;
-    let segment_names = layout::names_with_prefix(copy, "log-");
+    let segment_names = layout::segment_names(copy);
     corrupt_random_file(run, copy, &segment_names);
     match read_all(&mut salvage) {
         Ok(read_batches) => {
@@ -61,6 +67,7 @@ fn check_corruption_during_salvage(run: &mut Run, copy: &SimFolder) -> Result<()
 fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), StorageError> {
     let is_disk_full = run.probe_rng.chance(1, 2);
     if is_disk_full {
+        // The store could otherwise write into the spare files that it keeps for new segments.
         for name in layout::names_with_prefix(copy, "spare-") {
             layout::remove(copy, &name);
         }
@@ -68,14 +75,15 @@ fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), St
     }
     let mut store = open_store(copy.attach())?;
     copy.settle();
-    let segment_names = layout::names_with_prefix(copy, "log-");
+    let segment_names = layout::segment_names(copy);
     corrupt_random_file(run, copy, &segment_names);
-    corrupt_random_file(run, copy, &segment_names[segment_names.len() - 1..]);
+    let only_newest_segment = &segment_names[segment_names.len() - 1..];
+    corrupt_random_file(run, copy, only_newest_segment);
+    // A disk that is not full fails a sync instead.
     let mut disk_faults = copy.disk_faults();
     disk_faults.fails_next_sync = !is_disk_full;
     copy.set_disk_faults(disk_faults);
-    // A few more steps than there are segments complete a pass.
-    let result = scrub_and_write(&mut store, segment_names.len() + 4);
+    let result = scrub_and_write(&mut store, segment_names.len() + EXTRA_SCRUB_STEPS);
     assert!(is_disk_full || result.is_err(), "a failed sync is not reported");
     if result.is_ok() {
         run.history.check_batches(&read_all(&mut store)?);
@@ -83,6 +91,7 @@ fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), St
     Ok(())
 }
 
+/// Runs steps of the scrub, and then an empty write. Returns the first error.
 fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), StorageError> {
     for _ in 0..step_count {
         store.upkeep(&Upkeep::Scrub)?;
@@ -90,7 +99,7 @@ fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), St
     store.write(&WriteBatch::default())
 }
 
-/// Overwrites the second half of a gap, or all but the header of a record, in one of these files.
+/// Overwrites the body of a record in one of these files. If the file has no records, overwrites its second half.
 fn corrupt_random_file(run: &mut Run, copy: &SimFolder, names: &[String]) {
     let name = pick(&mut run.probe_rng, names);
     let bytes = copy.content(name).unwrap_or_default();

@@ -11,7 +11,7 @@ use rivven_cluster::rng::Stream;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::backups;
-use super::history::{Appends, QUIET_PARTITION};
+use super::history::{Appends, EMPTY_STATE_BYTES, QUIET_PARTITION};
 use super::marks::Mark;
 use super::run::{Run, pick_if_any};
 use crate::cluster::storage::block_device::Device;
@@ -23,7 +23,17 @@ const CHECKSUM_BYTES: usize = 8;
 /// Length above which a batch is distinctive enough to be found among the bytes of the device.
 const DISTINCTIVE_BATCH_BYTES: usize = 32;
 
-/// Whether a row may be removed, because the store can detect its absence.
+/// Appends that hold more data than redb's page cache.
+const CACHE_FILLING_APPENDS: Appends = Appends { count: 400, bytes_each: 30_000 };
+/// Number of copies of a stopped store that each get one damaged row.
+const DAMAGED_COPY_COUNT: usize = 4;
+
+// The key types of the store's tables.
+type LogKey = u64;
+type SnapshotKey = (u64, u64, u64);
+type BatchKey = (u64, u32, u64);
+
+/// Whether a row may be removed. That is allowed only in tables in which the store can detect a missing row.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Removal {
     Allowed,
@@ -32,9 +42,14 @@ enum Removal {
 
 pub(super) fn simulate(run: &mut Run) {
     let device = Device::default();
-    knows_its_owner(|owner| open_store(&device, owner).map(drop));
+    // No other node may open the store.
+    knows_its_owner(|owner| {
+        open_store(&device, owner)?;
+        Ok(())
+    });
     let mut store = open_store(&device, &owner()).expect("the disk is intact");
-    for _ in 0..run.rng.between(2, 25) {
+    let step_count = run.rng.between(2, 25);
+    for _ in 0..step_count {
         run.history.perform_next_step(&mut store).expect("the disk is intact");
         device.settle();
     }
@@ -43,15 +58,15 @@ pub(super) fn simulate(run: &mut Run) {
     match run.rng.below(6) {
         0 => check_repair(run, &device, &mut store).expect("only one batch is damaged"),
         1 => {
-            let state_bytes = 0;
-            run.history.install_snapshot(&mut store, state_bytes).expect("the disk is intact");
+            // A backup needs a snapshot with a valid state.
+            run.history.install_snapshot(&mut store, EMPTY_STATE_BYTES).expect("the disk is intact");
             drop(store);
             backups::back_up_and_restore(run, || open_store(&device, &owner())).expect("the disk is intact");
         }
         _ => {
             drop(store);
             device.settle();
-            for _ in 0..4 {
+            for _ in 0..DAMAGED_COPY_COUNT {
                 check_start_with_damaged_row(run, &device);
             }
         }
@@ -71,29 +86,15 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     };
     let log_start = run.history.model.records.get(partition).expect("the batch is live").start();
     if run.rng.chance(1, 2) {
-        // The log is truncated after the first live record of the batch.
-        let logs = vec![Change { partition, what: What::Truncate(batch.first.max(log_start).plus(1)) }];
+        let first_live_offset = batch.first.max(log_start);
+        let logs = vec![Change { partition, what: What::Truncate(first_live_offset.plus(1)) }];
         run.history.write(store, WriteBatch { logs, ..WriteBatch::default() })?;
     }
     run.print_event(format_args!("the batch at {} of {partition} decays", batch.first));
     device.settle();
-    let image = device.image();
-    let bytes = image.copy(0..image.len());
-    // Invert the first byte of each copy of the batch on the device.
-    for (offset, _) in
-        bytes.windows(batch.records.len()).enumerate().filter(|(_, window)| **window == batch.records)
-    {
-        StorageBackend::write(device, to_u64(offset), &[!bytes[offset]]).expect("the disk is writable");
-    }
+    corrupt_each_occurrence(device, &batch.records);
     // The store reads the damaged page only after other data has displaced it from the cache.
-    run.history.append(store, Appends { count: 400, bytes_each: 30_000 })?;
-    let quiet_log_end = run.history.model.records.get(QUIET_PARTITION).expect("it was just written").end();
-    store.read(&Read {
-        partition: QUIET_PARTITION,
-        from: Offset::default(),
-        until: quiet_log_end,
-        bytes: usize::MAX,
-    })?;
+    evict_cache(run, store)?;
 
     let read = Read { partition, from: log_start, until: batch.end(), bytes: usize::MAX };
     match store.read(&read) {
@@ -103,14 +104,18 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
                 "a read returns other batches"
             )
         }
-        Err(error) => assert!(batch.first <= log_start, "damage fails the read of an earlier batch: {error}"),
+        Err(error) => {
+            let is_first_batch = batch.first <= log_start;
+            assert!(is_first_batch, "damage fails the read of an earlier batch: {error}");
+        }
     }
     let is_unreadable = store.read(&Read { from: batch.first, ..read }).is_err();
     let batches = run.history.original_batches(partition, log_start, batch.end());
     let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
+    let lost_batch_count = u64::from(is_unreadable);
     assert_eq!(
         result,
-        UpkeepResult::Repaired(is_unreadable.into()),
+        UpkeepResult::Repaired(lost_batch_count),
         "a repair replaces exactly the lost batches"
     );
     if is_unreadable {
@@ -120,6 +125,31 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     Ok(())
 }
 
+/// Inverts the first byte of each occurrence of `pattern` on the device.
+fn corrupt_each_occurrence(device: &Device, pattern: &[u8]) {
+    let image = device.image();
+    let content = image.copy_range(0..image.len());
+    for (offset, window) in content.windows(pattern.len()).enumerate() {
+        if window == pattern {
+            StorageBackend::write(device, to_u64(offset), &[!content[offset]]).expect("the disk is writable");
+        }
+    }
+}
+
+/// Writes and reads enough batches of another partition to displace all other pages from the cache.
+fn evict_cache(run: &mut Run, store: &mut RedbStorage) -> Result<(), StorageError> {
+    run.history.append(store, CACHE_FILLING_APPENDS)?;
+    let log_end = run.history.model.records.get(QUIET_PARTITION).expect("it was just written").end();
+    store.read(&Read {
+        partition: QUIET_PARTITION,
+        from: Offset::default(),
+        until: log_end,
+        bytes: usize::MAX,
+    })?;
+    Ok(())
+}
+
+/// Checks that a copy of the store with a damaged row either recovers the correct state or reports the damage.
 fn check_start_with_damaged_row(run: &mut Run, device: &Device) {
     let copy = Device::default();
     copy.replace(device.image());
@@ -135,11 +165,10 @@ fn check_start_with_damaged_row(run: &mut Run, device: &Device) {
 fn damage_random_table(rng: &mut Stream, device: &Device) -> Result<(), redb::Error> {
     let database = redb::Builder::new().create_with_backend(device.attach())?;
     let transaction = database.begin_write()?;
-    // The type argument is the key of the table.
     match rng.below(5) {
-        0 => damage_random_row::<u64>(rng, &transaction, "log", Removal::Forbidden)?,
-        1 => damage_random_row::<(u64, u64, u64)>(rng, &transaction, "snapshots", Removal::Allowed)?,
-        _ => damage_random_row::<(u64, u32, u64)>(rng, &transaction, "partition batches", Removal::Allowed)?,
+        0 => damage_random_row::<LogKey>(rng, &transaction, "log", Removal::Forbidden)?,
+        1 => damage_random_row::<SnapshotKey>(rng, &transaction, "snapshots", Removal::Allowed)?,
+        _ => damage_random_row::<BatchKey>(rng, &transaction, "partition batches", Removal::Allowed)?,
     }
     Ok(transaction.commit()?)
 }
@@ -153,10 +182,13 @@ fn damage_random_row<K: redb::Key + 'static>(
     let mut table = transaction.open_table(TableDefinition::<K, &[u8]>::new(table_name))?;
     let mut rows = Vec::new();
     for row in table.iter()? {
-        let (key, value) = row?;
-        rows.push((K::as_bytes(&key.value()).as_ref().to_vec(), value.value().to_vec()));
+        let (key_guard, value_guard) = row?;
+        let encoded_key = K::as_bytes(&key_guard.value()).as_ref().to_vec();
+        let value = value_guard.value().to_vec();
+        if value.len() > CHECKSUM_BYTES {
+            rows.push((encoded_key, value));
+        }
     }
-    rows.retain(|(_, value)| value.len() > CHECKSUM_BYTES);
     let Some((mut key, mut value)) = pick_if_any(rng, &rows).cloned() else {
         return Ok(());
     };
@@ -165,17 +197,18 @@ fn damage_random_row<K: redb::Key + 'static>(
             table.remove(K::from_bytes(&key))?;
             return Ok(());
         }
-        2 => value.truncate(below(rng, 12)),
+        // The value ends within its checksum or just after it.
+        2 => value.truncate(below(rng, CHECKSUM_BYTES + 4)),
         3 => {
             let offset = below(rng, value.len());
             value[offset] ^= 1;
         }
         _ => {
-            // A copy under another key, with a checksum that is valid there.
+            // The row is copied to a key that differs in one bit, with a checksum that is valid there.
             let offset = below(rng, key.len());
             key[offset] ^= 0x40;
-            let checksum =
-                xxh3_64(&[&to_u64(key.len()).to_le_bytes(), &key[..], &value[CHECKSUM_BYTES..]].concat());
+            let key_length = to_u64(key.len()).to_le_bytes();
+            let checksum = xxh3_64(&[&key_length, &key[..], &value[CHECKSUM_BYTES..]].concat());
             value[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
         }
     }

@@ -1,4 +1,4 @@
-//! What all parts of a run share.
+//! The state that all parts of a run share: random streams, the model of the store, and coverage marks.
 
 use rivven_cluster::rng::{Seed, Stream};
 
@@ -7,8 +7,9 @@ use crate::components::MarkCounts;
 use crate::kit::runtime::choice::below;
 
 pub(super) struct Run {
+    /// Draws the operations and the faults.
     pub(super) rng: Stream,
-    /// Makes the choices that affect only copies of the store.
+    /// Draws the faults of the probes and double crashes, which run on copies of the store, so that they do not shift `rng`.
     pub(super) probe_rng: Stream,
     pub(super) history: History,
     pub(super) marks: MarkCounts,
@@ -35,7 +36,9 @@ impl Run {
     }
 }
 
-/// Picks a random item, unless there is none. It makes a draw in both cases.
+/// Picks a random item, or returns `None` if there is none.
 pub(super) fn pick_if_any<'a, T>(rng: &mut Stream, items: &'a [T]) -> Option<&'a T> {
-    items.get(below(rng, items.len().max(1)))
+    // An empty list consumes a draw too. The bound of a draw must not be zero.
+    let index = below(rng, items.len().max(1));
+    items.get(index)
 }

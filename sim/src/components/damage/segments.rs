@@ -5,7 +5,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::faults::{Fault, Faults, Severity};
-use super::history::Appends;
+use super::history::{Appends, EMPTY_STATE_BYTES};
 use super::marks::Mark;
 use super::run::Run;
 use super::{crashes, layout, offline, probes};
@@ -19,9 +19,6 @@ const PROCESS_COUNT: u64 = 6;
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
 const SCRUB_PASSES: usize = 5;
-
-/// Size of the application state in a snapshot whose content does not matter.
-const EMPTY_STATE_BYTES: usize = 0;
 
 type Store = SegmentStorage<SimFolder>;
 
@@ -114,8 +111,7 @@ impl Node<'_> {
 
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start(&mut self) -> Option<Store> {
-        self.run
-            .print_event(format_args!("a process starts on {:?}", layout::names_with_prefix(&self.disk, "")));
+        self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk)));
         self.disk.limit_free_space(None);
         self.disk.clear_out_of_space();
         let verifies_at_start = !layout::names_with_prefix(&self.disk, "verify-").is_empty();
@@ -135,7 +131,7 @@ impl Node<'_> {
         self.make_durable();
         // The new process knows nothing of a snapshot that the previous one saved without using it.
         self.run.history.model.take_saved();
-        self.run.marks.add(Mark::StartedWithDamage, recovered.logs.damage().is_some().into());
+        self.run.marks.add_if(Mark::StartedWithDamage, recovered.logs.damage().is_some());
         Some(store)
     }
 
@@ -150,7 +146,7 @@ impl Node<'_> {
         }
         for _ in 0..self.run.rng.below(40) {
             self.make_durable();
-            let segments_before = layout::names_with_prefix(&self.disk, "log-");
+            let segments_before = layout::segment_names(&self.disk);
             match self.run.rng.below(40) {
                 0..5 => self.damage(store)?,
                 5..17 => {
@@ -171,7 +167,7 @@ impl Node<'_> {
                 _ => self.run.history.perform_next_step(store)?,
             }
             // Sometimes the process crashes right after it has added or removed a segment.
-            if segments_before != layout::names_with_prefix(&self.disk, "log-") && self.run.rng.chance(1, 8) {
+            if segments_before != layout::segment_names(&self.disk) && self.run.rng.chance(1, 8) {
                 return Ok(());
             }
         }
@@ -179,7 +175,7 @@ impl Node<'_> {
     }
 
     fn newest_segment(&self) -> String {
-        layout::names_with_prefix(&self.disk, "log-").pop().expect("a log has a segment")
+        layout::segment_names(&self.disk).pop().expect("a log has a segment")
     }
 
     fn fill_disk(&mut self) {
@@ -306,7 +302,7 @@ impl Node<'_> {
         }
         self.run.history.model.check_records(store);
         if self.faults.worst_severity <= Severity::FailsStart {
-            self.run.marks.add(Mark::Healed, (self.faults.worst_severity == Severity::FailsStart).into());
+            self.run.marks.add_if(Mark::Healed, self.faults.worst_severity == Severity::FailsStart);
             self.faults.worst_severity = Severity::Harmless;
         }
         offline::run_random_tool(self.run, &self.disk, &self.faults);

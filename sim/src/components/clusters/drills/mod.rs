@@ -28,5 +28,5 @@ use crate::kit::runtime::panics::caught;
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), verbose));
     let result = caught(|| operator::operate(&mut site));
-    Outcome { trace: 0, marks: site.marks.including(Mark::ALL), violation: result.err() }
+    Outcome { marks: site.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
 }

@@ -1,4 +1,7 @@
-//! Draws what the operator does to production, and to the test systems beside it.
+//! Draws what the operator does to the production cluster, and to the test systems beside it.
+//!
+//! A *test system* is a cluster that the operator recovers or restores from a backup of production, as a drill. That begins
+//! a later *generation* of the cluster. It *supersedes* the nodes of production if it takes a member's place, and they halt.
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{Caller, Lineage, Reply, Request, Storage as _};
@@ -8,7 +11,7 @@ use super::marks::Mark;
 use super::site::{HOST_COUNT, Site};
 use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
-use crate::components::clusters::host::{Installation, RecoveryCommand, address};
+use crate::components::clusters::host::{HostNumber, Installation, RecoveryCommand, address};
 
 const STEP_COUNT: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
@@ -53,15 +56,22 @@ const ACTIONS: [(Action, usize); 10] = [
     (Action::Disaster, 1),
 ];
 
+/// A member of the generation that a disaster has ended.
+#[derive(Clone)]
+struct LostNode {
+    host: HostNumber,
+    installation: Installation,
+}
+
 struct Operator<'a> {
     site: &'a mut Site,
-    /// Copies of the members, from various times.
+    /// Backups of the members of production, from various times.
     backups: Vec<Installation>,
     /// The highest node ID that production has used.
     highest_node_id: u64,
 }
 
-/// Sets up production, and takes the steps of a seed.
+/// Sets up production, and performs random actions.
 pub(super) fn operate(site: &mut Site) {
     let actions: Vec<Action> =
         ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
@@ -113,16 +123,14 @@ impl Operator<'_> {
         self.site.fleet.pick(&members)
     }
 
-    /// Returns a host without a member, and stops any test system on it. The host is often *retired*: production has used it before.
-    fn vacate_random_host(&mut self) -> u64 {
+    /// Returns a host without a member, and stops any test system on it. It prefers idle hosts that production has retired.
+    fn vacate_random_host(&mut self) -> HostNumber {
         let site = &mut *self.site;
-        let mut candidates: Vec<u64> = (1..=HOST_COUNT).filter(|host| !site.has_member_on(*host)).collect();
-        let is_idle = |host: &u64| !site.fleet.is_running(*host);
-        let retired_hosts: Vec<u64> = candidates
-            .iter()
-            .copied()
-            .filter(|host| site.hosts_used_by_production.contains(host) && is_idle(host))
-            .collect();
+        let mut candidates: Vec<HostNumber> =
+            (1..=HOST_COUNT).filter(|host| !site.has_member_on(*host)).collect();
+        let is_retired =
+            |host: &HostNumber| site.hosts_used_by_production.contains(host) && !site.fleet.is_running(*host);
+        let retired_hosts: Vec<HostNumber> = candidates.iter().copied().filter(is_retired).collect();
         if !retired_hosts.is_empty() && site.fleet.rng.chance(2, 3) {
             candidates = retired_hosts;
         }
@@ -137,7 +145,7 @@ impl Operator<'_> {
         let initial_voter_count = self.site.fleet.pick(&[1, member_count]);
         // An initial voter has the number of its host as its ID.
         self.highest_node_id = initial_voter_count;
-        let initial_hosts: Vec<u64> = (1..=initial_voter_count).collect();
+        let initial_hosts: Vec<HostNumber> = (1..=initial_voter_count).collect();
         for host in initial_hosts.iter().copied() {
             let expected_lineage = None;
             self.site.start_member(
@@ -161,10 +169,10 @@ impl Operator<'_> {
         self.backups.push(self.site.installation_of(member));
     }
 
-    fn add_member(&mut self, host: u64) {
+    fn add_member(&mut self, host: HostNumber) {
         self.highest_node_id += 1;
         let site = &mut *self.site;
-        let peer_hosts: Vec<u64> = site.member_hosts.values().copied().collect();
+        let peer_hosts: Vec<HostNumber> = site.member_hosts.values().copied().collect();
         site.start_member(
             host,
             site.new_installation(node_id(self.highest_node_id), host, &peer_hosts, site.production_lineage),
@@ -173,7 +181,7 @@ impl Operator<'_> {
     }
 
     /// Starts a stopped member on a host.
-    fn start_member_on(&mut self, member: NodeId, host: u64) {
+    fn start_member_on(&mut self, member: NodeId, host: HostNumber) {
         let mut installation = self.site.installation_of(member);
         installation.config.address = address(host);
         self.site.start_member(host, installation);
@@ -231,32 +239,26 @@ impl Operator<'_> {
 
     fn remove_member(&mut self, member: NodeId) {
         let site = &mut *self.site;
-        let host = site.member_hosts[&member];
+        let member_host = site.member_hosts[&member];
         // The member halts when it learns of its removal, and may lead until then.
         site.members_expected_down.insert(member);
-        let is_removed =
-            |site: &Site, host: u64| site.fleet.node(host).cluster_state().directory().find(member).is_none();
         site.wait_for("it removes a member", |site| {
-            let active_member_hosts = site.active_member_hosts();
-            let leader_hosts = site.fleet.processes.leaders();
-            if let Some(leader_host) = leader_hosts
-                .into_iter()
-                .find(|leader_host| *leader_host == host || active_member_hosts.contains(leader_host))
-            {
-                site.fleet.send_request(
-                    leader_host,
-                    Caller::Operator,
-                    Request::ChangeMembers(vec![Step::Remove(member)]),
-                );
+            let remaining_hosts = site.active_member_hosts();
+            let is_in_production = |host: &HostNumber| *host == member_host || remaining_hosts.contains(host);
+            if let Some(leader_host) = site.fleet.leader_hosts().into_iter().find(is_in_production) {
+                let request = Request::ChangeMembers(vec![Step::Remove(member)]);
+                site.fleet.send_request(leader_host, Caller::Operator, request);
             }
-            active_member_hosts.into_iter().all(|host| is_removed(site, host))
+            let has_applied_removal =
+                |host| site.fleet.node(host).cluster_state().directory().find(member).is_none();
+            remaining_hosts.into_iter().all(has_applied_removal)
         });
         site.stop_member(member);
         site.member_hosts.remove(&member);
     }
 
     /// Starts a test system from a backup.
-    fn start_test_system(&mut self, host: u64) {
+    fn start_test_system(&mut self, host: HostNumber) {
         let fleet = &mut self.site.fleet;
         let mut installation = fleet.pick(&self.backups);
         let recovery_command = fleet.pick(&[RecoveryCommand::Recover, RecoveryCommand::Restore]);
@@ -267,29 +269,33 @@ impl Operator<'_> {
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
         let is_recovered = recovery_command == RecoveryCommand::Recover;
         self.site.takeover_model.add_test_system(lineage, is_recovered);
-        self.site.marks.add(Mark::Independent, is_independent.into());
-        self.site.marks.add(Mark::RetiredHost, self.site.hosts_used_by_production.contains(&host).into());
+        self.site.marks.add_if(Mark::Independent, is_independent);
+        self.site.marks.add_if(Mark::RetiredHost, self.site.hosts_used_by_production.contains(&host));
     }
 
-    /// Adds a node to a test system. Its ID may be that of a member of production.
+    /// Adds a node to a test system, or starts a test system if none has a leader.
+    ///
+    /// The new node may get the ID of a member of production.
     fn join_test_system(&mut self) {
         let host = self.vacate_random_host();
         let site = &mut *self.site;
-        let mut leader_hosts = site.fleet.processes.leaders();
+        let mut leader_hosts = site.fleet.leader_hosts();
         leader_hosts.retain(|leader_host| site.fleet.node(*leader_host).lineage() != site.production_lineage);
         if leader_hosts.is_empty() {
             return self.start_test_system(host);
         }
         let leader_host = site.fleet.pick(&leader_hosts);
-        let node = site.fleet.node(leader_host);
-        let is_unused = |id: &NodeId| node.membership().is_some_and(|membership| !membership.has_known(*id));
+        let leader = site.fleet.node(leader_host);
+        let is_unused =
+            |id: &NodeId| leader.membership().is_some_and(|membership| !membership.has_known(*id));
         let id = (1..=u64::MAX).map(node_id).find(is_unused).expect("few IDs are used");
-        let joiner = site.new_installation(id, host, &[leader_host], node.lineage());
+        let joiner = site.new_installation(id, host, &[leader_host], leader.lineage());
         site.fleet.install(host, joiner);
         site.marks.add(Mark::DrillJoined, 1);
-        site.marks.add(Mark::RetiredHost, site.hosts_used_by_production.contains(&host).into());
+        site.marks.add_if(Mark::RetiredHost, site.hosts_used_by_production.contains(&host));
     }
 
+    /// Runs a test system on a member's host for a while, and then starts the member there again.
     fn borrow_host(&mut self, member: NodeId) {
         let host = self.site.member_hosts[&member];
         self.site.stop_member(member);
@@ -312,24 +318,27 @@ impl Operator<'_> {
         let mut has_undone_halt = false;
         for (member, host) in site.member_hosts.clone() {
             site.stop_member(member);
-            let was_superseded =
-                undo_halt(site.fleet.installations.get_mut(&host).expect("a member has a host"));
-            has_undone_halt |= was_superseded;
+            let installation = site.fleet.installations.get_mut(&host).expect("a member has a host");
+            if undo_halt(installation) {
+                has_undone_halt = true;
+            }
         }
         for member in self.member_ids() {
             self.start_member_on(member, self.site.member_hosts[&member]);
         }
-        self.site.marks.add(Mark::Displaced, has_undone_halt.into());
+        self.site.marks.add_if(Mark::Displaced, has_undone_halt);
         self.site.takeover_model = TakeoverModel::default();
         self.site.check_availability();
-        self.site.marks.add(Mark::ResumedProduction, has_undone_halt.into());
+        self.site.marks.add_if(Mark::ResumedProduction, has_undone_halt);
     }
 
-    /// Loses all members but one, which is recovered or restored. The others return, and production grows again.
+    /// Loses all members, and begins a new generation from the disk or a backup of `survivor`.
+    ///
+    /// The lost nodes then return and must halt, and production grows to its former size.
     fn recover_from_disaster(&mut self, survivor: NodeId) {
         let member_count = self.site.member_hosts.len();
-        // Right after a move, the others do not know the member's new address, so they need not dial or trust it.
-        let can_reconnect = self.site.are_directories_current();
+        // Right after a move, the other members do not know the new address, so the lost nodes might never meet their successor.
+        let can_lost_nodes_connect = self.site.are_directories_current();
         for member in self.member_ids() {
             self.site.stop_member(member);
         }
@@ -341,30 +350,34 @@ impl Operator<'_> {
         let mut installation = self.site.installation_of(survivor);
         let moves_to_new_host =
             recovery_command == RecoveryCommand::Recover && self.site.fleet.rng.chance(1, 2);
-        // The new generation takes the host of the displaced member, unless it moves. A backup can be restored on the host of any
-        // member. If that is not the survivor, the survivor's original node returns among the lost nodes.
-        let host_donor =
+        // The new generation replaces one node, and takes its host unless it moves. A backup can be restored over any member.
+        let replaced_member =
             if recovery_command == RecoveryCommand::Restore { self.random_member() } else { survivor };
-        let host =
-            if moves_to_new_host { self.vacate_random_host() } else { self.site.member_hosts[&host_donor] };
+        let host = if moves_to_new_host {
+            self.vacate_random_host()
+        } else {
+            self.site.member_hosts[&replaced_member]
+        };
         installation.config.address = address(host);
+        // If both the survivor and a lost node moved, they could not find each other.
+        let may_lost_nodes_move = !moves_to_new_host && replaced_member == survivor;
         let mut lost_nodes = Vec::new();
-        for member in self.member_ids().into_iter().filter(|member| *member != host_donor) {
+        for member in self.member_ids().into_iter().filter(|member| *member != replaced_member) {
             let mut lost_installation = self.site.installation_of(member);
-            // A lost node may move only if the survivor keeps its address. If both moved, they could not find each other.
-            let survivor_keeps_address = !moves_to_new_host && host_donor == survivor;
-            if survivor_keeps_address && self.site.fleet.rng.chance(1, 3) {
+            if may_lost_nodes_move && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
                 lost_installation.config.address = address(new_host);
                 self.site.member_hosts.insert(member, new_host);
             }
-            lost_nodes.push((self.site.member_hosts[&member], lost_installation));
+            lost_nodes
+                .push(LostNode { host: self.site.member_hosts[&member], installation: lost_installation });
         }
         let site = &mut *self.site;
-        // The test systems descend from the lost cluster. The wait makes the new generation later than theirs.
+        // The test systems are generations of the lost cluster too, so they must not meet the new one.
         for host in site.fleet.running_hosts() {
             site.fleet.stop(host);
         }
+        // Generations are ordered by the wall clock, so the wait makes the new one the latest.
         site.run_for_millis(1000);
         let is_independent = false;
         site.fleet.begin_generation(&mut installation, recovery_command, is_independent);
@@ -373,7 +386,7 @@ impl Operator<'_> {
         site.takeover_model = TakeoverModel::default();
         site.start_member(host, installation);
         site.production_lineage = site.fleet.node(host).lineage();
-        if can_reconnect {
+        if can_lost_nodes_connect {
             self.restart_lost_nodes(lost_lineage, lost_nodes);
         }
         while self.site.member_hosts.len() < member_count {
@@ -384,15 +397,15 @@ impl Operator<'_> {
         self.back_up();
     }
 
-    /// Starts the lost nodes, each on the host that it is paired with, and checks that they halt.
+    /// Starts the lost nodes, and checks that they halt.
     ///
     /// In a second round, the operator may undo their halts. They must then halt again.
-    fn restart_lost_nodes(&mut self, lost_lineage: Lineage, mut lost_nodes: Vec<(u64, Installation)>) {
+    fn restart_lost_nodes(&mut self, lost_lineage: Lineage, mut lost_nodes: Vec<LostNode>) {
         let site = &mut *self.site;
         let round_count = site.fleet.pick(&[1, 2]);
         for round in 0..round_count {
             let is_second_round = round > 0;
-            for (host, mut installation) in lost_nodes.clone() {
+            for LostNode { host, mut installation } in lost_nodes.clone() {
                 let had_halted = undo_halt(&mut installation);
                 assert_eq!(had_halted, is_second_round, "the disk of host {host} records why it has halted");
                 site.fleet.install(host, installation);
@@ -401,12 +414,9 @@ impl Operator<'_> {
             let mut request_ids = Vec::new();
             // Each lost node that still runs gets one command per second.
             for _ in 0..HALT_TIMEOUT_MILLIS / 1000 {
-                request_ids.extend(
-                    site.fleet
-                        .hosts_with_lineage(lost_lineage)
-                        .into_iter()
-                        .map(|host| site.fleet.propose(host)),
-                );
+                for host in site.fleet.hosts_with_lineage(lost_lineage) {
+                    request_ids.push(site.fleet.propose(host));
+                }
                 site.run_for_millis(1000);
             }
             let is_acknowledged = |id| matches!(site.fleet.replies.get(id), Some(Reply::Done { .. }));
@@ -420,17 +430,17 @@ impl Operator<'_> {
             );
             site.marks
                 .add(if is_second_round { Mark::ResumedBesideProduction } else { Mark::LostNodesHalted }, 1);
-            for (host, installation) in &mut lost_nodes {
+            // The next round starts from the disks as this one has left them.
+            for LostNode { host, installation } in &mut lost_nodes {
                 *installation = site.fleet.installations[host].clone();
             }
         }
     }
 }
 
-/// Undoes the halt of a superseded node. Returns whether the node was superseded.
+/// Undoes the halt of a superseded node, as the `resume` command does. Returns whether there was a halt to undo.
 fn undo_halt(installation: &mut Installation) -> bool {
-    let Some(batch) = installation.disk.recover().expect("memory does not fail").resume() else {
-        return false;
-    };
-    installation.disk.write(&batch).is_ok()
+    let durable = installation.disk.recover().expect("memory does not fail");
+    let Some(resume_batch) = durable.resume() else { return false };
+    installation.disk.write(&resume_batch).is_ok()
 }

@@ -1,9 +1,9 @@
-//! The hosts of production and of its test systems, and the checks of production.
+//! The hosts of the production cluster and of the test systems that are made from its backups, and the checks of production.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_cluster::id::NodeId;
+use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{Config, Lineage, MemoryStorage, Partitioning, Reply};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::sorted_map::SortedMap;
@@ -13,30 +13,31 @@ use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
 use crate::components::MarkCounts;
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::{Installation, address};
+use crate::components::clusters::host::{HostNumber, Installation, address};
 use crate::components::clusters::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
 pub(super) const HOST_COUNT: u64 = 10;
 /// Lowest feature level at which production records in its log that a test system is only a copy.
 const COPIES_RECORDED_LEVEL: u16 = 7;
-/// Interval at which the members of production are checked, in milliseconds.
+/// Interval at which the members of production are checked.
 const CHECK_INTERVAL_MILLIS: u64 = 200;
-/// Time in which a sound cluster serves again after a step of its operator, in milliseconds.
+/// Time within which a healthy cluster serves again after an action of its operator.
 const WAIT_TIMEOUT_MILLIS: u64 = 12_000;
 
 pub(super) struct Site {
     pub(super) fleet: Fleet,
     pub(super) marks: MarkCounts,
+    /// Detects when a test system takes a member's place. Production may halt after such a *takeover*.
     pub(super) takeover_model: TakeoverModel,
-    /// The lineage of production, once it has one.
+    /// The lineage (cluster ID and generation) of production, once it has one.
     pub(super) production_lineage: Option<Lineage>,
     /// The host of each member of production.
-    pub(super) member_hosts: SortedMap<NodeId, u64>,
+    pub(super) member_hosts: SortedMap<NodeId, HostNumber>,
     /// Members that the operator has stopped, or is about to remove.
     pub(super) members_expected_down: BTreeSet<NodeId>,
-    /// Hosts that production has used.
-    pub(super) hosts_used_by_production: BTreeSet<u64>,
+    /// The present and former hosts of the members.
+    pub(super) hosts_used_by_production: BTreeSet<HostNumber>,
     /// The installation from which each new node is derived.
     template: Installation,
 }
@@ -44,6 +45,7 @@ pub(super) struct Site {
 impl Site {
     pub(super) fn new(mut fleet: Fleet) -> Site {
         fleet.dns = (1..=HOST_COUNT).map(|host| (address(host), host)).collect();
+        // Each node replaces the ID, the address and the peers of this template.
         let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
         config.timing.heartbeat_interval = Duration::from_millis(160);
         config.limits.founding_delay = Duration::from_millis(400);
@@ -65,20 +67,20 @@ impl Site {
         }
     }
 
-    /// Returns a new node, as `join` sets it up: it has the addresses of the members, and their lineage.
+    /// Returns the installation of a new node, as the `join` command sets it up.
     pub(super) fn new_installation(
         &self,
         id: NodeId,
-        host: u64,
-        peers: &[u64],
-        lineage: Option<Lineage>,
+        host: HostNumber,
+        peer_hosts: &[HostNumber],
+        expected_lineage: Option<Lineage>,
     ) -> Installation {
-        let peers = peers.iter().copied().filter(|peer| *peer != host).map(address).collect();
+        let peers = peer_hosts.iter().copied().filter(|peer| *peer != host).map(address).collect();
         let config = Config { id, address: address(host), peers, ..self.template.config.clone() };
-        Installation { config, expected_lineage: lineage, ..self.template.clone() }
+        Installation { config, expected_lineage, ..self.template.clone() }
     }
 
-    pub(super) fn start_member(&mut self, host: u64, installation: Installation) {
+    pub(super) fn start_member(&mut self, host: HostNumber, installation: Installation) {
         self.member_hosts.insert(installation.config.id, host);
         self.members_expected_down.remove(&installation.config.id);
         self.hosts_used_by_production.insert(host);
@@ -88,12 +90,13 @@ impl Site {
     pub(super) fn stop_member(&mut self, member: NodeId) {
         self.members_expected_down.insert(member);
         self.fleet.stop(self.member_hosts[&member]);
+        // At lower levels, production knows only in memory which test systems are copies, and a stop can lose that.
         if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
             self.takeover_model.reset_coexistence_except(member);
         }
     }
 
-    pub(super) fn has_member_on(&self, host: u64) -> bool {
+    pub(super) fn has_member_on(&self, host: HostNumber) -> bool {
         self.member_hosts.values().any(|member_host| *member_host == host)
     }
 
@@ -103,7 +106,7 @@ impl Site {
     }
 
     /// Returns the hosts of the members that should run.
-    pub(super) fn active_member_hosts(&self) -> Vec<u64> {
+    pub(super) fn active_member_hosts(&self) -> Vec<HostNumber> {
         self.member_hosts
             .iter()
             .filter(|(member, _)| !self.members_expected_down.contains(member))
@@ -111,13 +114,14 @@ impl Site {
             .collect()
     }
 
-    /// Returns whether the directory of each running member has the present addresses of all members.
+    /// Returns whether the member directory of each running member has the current addresses of all members.
     pub(super) fn are_directories_current(&self) -> bool {
         self.active_member_hosts().into_iter().all(|host| {
             let directory = self.fleet.node(host).cluster_state().directory();
-            // An initial member that is not listed yet began on the host with its number.
-            let listed_address = |member: NodeId| {
-                directory.find(member).map_or(address(member.value()), |record| record.address.clone())
+            let listed_address = |member: NodeId| match directory.find(member) {
+                Some(record) => record.address.clone(),
+                // An initial voter that is not listed yet began on the host whose number is its ID.
+                None => address(member.value()),
             };
             self.member_hosts
                 .iter()
@@ -125,9 +129,9 @@ impl Site {
         })
     }
 
-    pub(super) fn leader_host(&self) -> Option<u64> {
+    pub(super) fn leader_host(&self) -> Option<HostNumber> {
         let hosts = self.active_member_hosts();
-        self.fleet.processes.leaders().into_iter().find(|host| hosts.contains(host))
+        self.fleet.leader_hosts().into_iter().find(|host| hosts.contains(host))
     }
 
     /// Lets time pass, and checks that production loses no member.
@@ -143,7 +147,7 @@ impl Site {
         }
     }
 
-    /// Waits for something that a sound cluster achieves. Stops waiting after a takeover.
+    /// Lets time pass until the condition holds or there is a takeover. Panics with `goal` after a timeout.
     pub(super) fn wait_for(&mut self, goal: &str, mut condition: impl FnMut(&mut Site) -> bool) {
         for _ in 0..WAIT_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
             if self.takeover_model.has_takeover || condition(self) {
@@ -157,32 +161,38 @@ impl Site {
     /// Checks that production is available: each running member is a ready voter, and applies a new command.
     pub(super) fn check_availability(&mut self) {
         self.wait_for("all of its nodes are ready", |site| {
-            let is_ready = |host: &u64| site.fleet.node(*host).health().ready.is_ok();
+            let is_ready = |host: &HostNumber| site.fleet.node(*host).health().ready.is_ok();
             site.leader_host().is_some() && site.active_member_hosts().iter().all(is_ready)
         });
+        let command_index = self.commit_command();
+        self.wait_for("all of its nodes apply a command", |site| {
+            let Some(command_index) = command_index else { return true };
+            site.active_member_hosts()
+                .into_iter()
+                .all(|host| site.fleet.processes.applied(host) >= command_index)
+        });
+    }
+
+    /// Proposes commands until one is committed. Returns its log index, or `None` if a takeover has ended the wait.
+    fn commit_command(&mut self) -> Option<LogIndex> {
         let mut request_id = None;
         let mut command_index = None;
         self.wait_for("it commits a command", |site| {
             if let Some(id) = request_id {
                 let Some(reply) = site.fleet.replies.get(&id) else { return false };
-                if let Reply::Done { at, .. } = reply {
-                    command_index = Some(at.index);
+                if let Reply::Done { at: position, .. } = reply {
+                    command_index = Some(position.index);
                     return true;
                 }
             }
-            // The first attempt, or a retry after a rejection.
+            // This is the first attempt, or a retry after a rejection.
             request_id = site.leader_host().map(|leader_host| site.fleet.propose(leader_host));
             false
         });
-        self.wait_for("all of its nodes apply a command", |site| {
-            // There is no commit index only if a takeover has ended the previous wait.
-            let has_applied = |host| {
-                command_index.is_none_or(|command_index| site.fleet.processes.applied(host) >= command_index)
-            };
-            site.active_member_hosts().into_iter().all(has_applied)
-        });
+        command_index
     }
 
+    /// Checks that each member still runs in production, and that production has admitted no node of a test system.
     fn check_members(&self) {
         for host in self.active_member_hosts() {
             assert!(self.fleet.is_running(host), "no member's place was taken, but host {host} has halted");

@@ -1,6 +1,9 @@
-//! Detects a takeover: a later generation has the address or the ID of a member of production that is not running.
+//! Detects a *takeover*: a test system has the address or the ID of a member of production that is not running.
 //!
-//! It inspects the hosts directly, so it does not depend on what the nodes believe.
+//! A test system is a later generation of production, so the other members must then take it for their successor, and halt.
+//! The exception is a system that has coexisted with the running member for long enough to be *recognized* as a mere copy.
+//!
+//! The model inspects the hosts directly, so it does not depend on what the nodes believe.
 
 use std::time::Duration;
 
@@ -11,15 +14,16 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::{Link, address};
+use crate::components::clusters::host::{HostNumber, address};
 
-/// Time after which production, while it has a leader, must know that a generation beside a running member is a copy.
+/// Time for which a test system must run beside a member until production recognizes it as a copy.
 const COEXISTENCE_MIN: Duration = Duration::from_secs(3);
 
-/// A test system that is a later generation of production.
+/// A cluster that was made from a backup of production.
 struct TestSystem {
+    /// Its cluster ID and generation.
     lineage: Lineage,
-    /// Whether `recover` has made it, so that its nodes claim the identities of members.
+    /// Whether it was made by the `recover` command. Unlike `restore`, that keeps the identity of the member.
     is_recovered: bool,
     /// For each member, how long production has seen this system while the member ran.
     ///
@@ -30,8 +34,9 @@ struct TestSystem {
 #[derive(Default)]
 pub(super) struct TakeoverModel {
     test_systems: Vec<TestSystem>,
-    /// The directory of the last leader. For a moment after a move, it still lists the former address.
+    /// The member directory of the last leader. Shortly after a member has moved, it still lists the former address.
     directory: Directory,
+    /// Time of the last call of [`observe`](Self::observe).
     observed_at: Instant,
     /// Whether there was a takeover since the operator last repaired production.
     pub(super) has_takeover: bool,
@@ -42,42 +47,44 @@ impl TakeoverModel {
         self.test_systems.push(TestSystem { lineage, is_recovered, coexistence: SortedMap::new() });
     }
 
-    /// Forgets the coexistence times of all members but one. Below feature level 7, production keeps them only in memory.
+    /// Resets the coexistence times of all other members.
     pub(super) fn reset_coexistence_except(&mut self, member: NodeId) {
         for system in &mut self.test_systems {
-            system.coexistence.retain(|node, _| *node == member);
+            system.coexistence.retain(|id, _| *id == member);
         }
     }
 
-    /// Returns whether a recovered copy of this member runs, which production knows as a copy.
+    /// Returns whether a test system claims this member's identity, and production has recognized it as a copy.
     pub(super) fn has_recognized_copy_of(&self, fleet: &Fleet, member: NodeId) -> bool {
         self.test_systems
             .iter()
             .any(|system| system.is_recognized_copy_of(member) && system.claims_identity_of(fleet, member))
     }
 
-    /// Returns whether a test system has the identity of this member, whatever production knows of it.
+    /// Returns whether a test system claims this member's identity, whether or not production has recognized it.
     pub(super) fn has_copy_of(&self, fleet: &Fleet, member: NodeId) -> bool {
         self.test_systems.iter().any(|system| system.claims_identity_of(fleet, member))
     }
 
-    /// Updates the coexistence times, and detects a takeover. `member_hosts` has the host of each member of production.
+    /// Updates the coexistence times, and detects a takeover.
     pub(super) fn observe(
         &mut self,
         fleet: &Fleet,
         production_lineage: Lineage,
-        member_hosts: &SortedMap<NodeId, u64>,
+        member_hosts: &SortedMap<NodeId, HostNumber>,
     ) {
         let elapsed = fleet.processes.now.saturating_since(self.observed_at);
         self.observed_at = fleet.processes.now;
         let production_hosts = fleet.hosts_with_lineage(production_lineage);
-        let leader_host = fleet.processes.leaders().into_iter().find(|host| production_hosts.contains(host));
+        let leader_host = fleet.leader_hosts().into_iter().find(|host| production_hosts.contains(host));
         if let Some(leader_host) = leader_host {
             self.directory.clone_from(fleet.node(leader_host).cluster_state().directory());
         }
-        for system in
-            self.test_systems.iter_mut().filter(|system| system.lineage.continues(&production_lineage))
-        {
+        for system in &mut self.test_systems {
+            // An independent test system has its own cluster ID, so it cannot supersede production.
+            if !system.lineage.continues(&production_lineage) {
+                continue;
+            }
             let system_hosts = fleet.hosts_with_lineage(system.lineage);
             let is_seen_by_production = leader_host.is_some()
                 && system_hosts.iter().any(|host| is_connected_to_any(fleet, *host, &production_hosts));
@@ -95,7 +102,7 @@ impl TakeoverModel {
                 }
                 let listed_address = self.directory.find(*member).map(|record| &record.address);
                 let has_member_address =
-                    |host: &u64| host == member_host || Some(&address(*host)) == listed_address;
+                    |host: &HostNumber| host == member_host || listed_address == Some(&address(*host));
                 let occupies_member_place =
                     system_hosts.iter().any(has_member_address) || system.claims_identity_of(fleet, *member);
                 if occupies_member_place && !is_member_available && !system.is_recognized_copy_of(*member) {
@@ -117,10 +124,10 @@ impl TestSystem {
     }
 }
 
-/// Returns whether a node is connected to one of these hosts. No node accepts a connection with its own ID.
-fn is_connected_to_any(fleet: &Fleet, host: u64, peer_hosts: &[u64]) -> bool {
-    let is_reached = |peer_host: &u64| fleet.links[&host].values().any(|link| *link == Link::Up(*peer_host));
-    peer_hosts
-        .iter()
-        .any(|peer_host| fleet.node(*peer_host).id() != fleet.node(host).id() && is_reached(peer_host))
+/// Returns whether the node on `host` is connected to one of the peers. A peer with the same node ID rejects the connection.
+fn is_connected_to_any(fleet: &Fleet, host: HostNumber, peer_hosts: &[HostNumber]) -> bool {
+    peer_hosts.iter().any(|peer_host| {
+        let has_other_id = fleet.node(*peer_host).id() != fleet.node(host).id();
+        has_other_id && fleet.is_linked(host, *peer_host)
+    })
 }
