@@ -1,8 +1,9 @@
 //! Simulates complete rivven clusters.
 //!
-//! The seed determines the size of the cluster, the client requests, the faults and every random choice. A scenario
-//! runs in one of two worlds. The pure world runs the sans-IO nodes on an event queue, much faster than real time. The
-//! turmoil world also runs the production driver, quinn and rustls, on a simulated socket, disk and clock.
+//! The seed determines the size and the settings of the cluster (its *shape*), the client requests, the faults and
+//! every random choice. A scenario runs in one of two environments, called *worlds*. The pure world runs the sans-IO
+//! nodes on an event queue, much faster than real time. The turmoil world, built on the `turmoil` crate, also runs the
+//! production driver, quinn and rustls, on a simulated socket, disk and clock.
 //!
 //! ```text
 //!   seed ─► Scenario: shape, fault plan ──► JSON file: edit it, shrink it, keep it
@@ -11,7 +12,7 @@
 //!           world::run ──────┤
 //!              │             └ turmoil: hosts ─ driver ─ quinn, rustls, store ─ simulated socket, disk, clock
 //!              │
-//!              ├─► faults::NetworkFaults: drops, delays and duplicates messages, in both worlds
+//!              ├─► kit::faults::NetworkFaults: drops, delays and duplicates messages, in both worlds
 //!              ├─► history: client requests and their outcomes
 //!              ├─► trace: every input and output ─► one hash
 //!              └─► checkers: the first violated invariant ─► shrink

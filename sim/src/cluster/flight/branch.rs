@@ -2,9 +2,9 @@
 //!
 //! The node receives all other recorded inputs. The replay follows the recording as long as the outputs match.
 //!
-//! After the first different output, the node runs in a small pure world, in which time passes, writes become durable,
-//! and snapshots are built and saved. Its peers still send the recorded messages at the recorded times. They do not
-//! react to the new outputs, so the branch becomes less meaningful the longer it runs. Look at the first difference.
+//! After the first different output, the node runs in a small simulation (the *branch*), in which time passes, writes
+//! become durable, and snapshots are built and saved. Its peers still send the recorded messages at the recorded times.
+//! They do not react to the new outputs, so the branch becomes less meaningful the longer it runs.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -12,25 +12,24 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use rivven_cluster::flight::{Flight, StandIn, Step};
 use rivven_cluster::machine::Machine;
-use rivven_cluster::node::{Input, Node, Output};
+use rivven_cluster::node::{Input, Job, Node, Output};
 use rivven_cluster::raft::SoftState;
 use rivven_cluster::time::Instant;
 
 use super::ReplayTrace;
-use crate::cluster::world::caught;
+use crate::kit::runtime::panics::caught;
 use crate::kit::trace::Trace;
 
 /// Time that the disk of a branch takes for any operation.
 const DISK_LATENCY: Duration = Duration::from_millis(1);
 
-/// Longest time for which a branch follows the rest of the recording after the first difference. It then runs for
-/// [`Turn::then`].
+/// Longest part of the recording after the first difference that a branch still replays.
 const RECORDING_TAIL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// A change to a flight.
+/// How a branch differs from its flight recording.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Turn {
-    /// Number of the input that is lost, from 1.
+    /// Number of the input to omit, counted from 1.
     pub input: usize,
     /// Time for which the node continues after the end of the recording, without other nodes.
     pub then: Duration,
@@ -39,13 +38,13 @@ pub struct Turn {
 /// Result of a branch.
 #[derive(Debug)]
 pub struct Branched {
-    /// The lost input.
+    /// The input that was omitted.
     pub lost: Input,
-    /// Time of that input since the beginning of the flight.
+    /// Time of the omitted input, since the start of the recording.
     pub at: Duration,
     /// The first different output, if there is one.
     pub divergence: Option<Divergence>,
-    /// Number of reads that found no records, because the branch has no disk with records.
+    /// Number of reads that returned no records, because a branch has no partition logs.
     pub unread: usize,
     /// Message of a panic or a broken invariant.
     pub broken: Option<String>,
@@ -56,7 +55,7 @@ pub struct Branched {
 /// The first difference between the branch and the recording.
 #[derive(Debug)]
 pub struct Divergence {
-    /// Time since the beginning of the flight.
+    /// Time since the start of the recording.
     pub at: Duration,
     /// Output in the branch.
     pub now: Option<Output>,
@@ -67,7 +66,7 @@ pub struct Divergence {
 /// Reason why a flight cannot be branched.
 #[derive(Debug, thiserror::Error)]
 pub enum BranchError {
-    /// The flight has no input with this number. Choose another one.
+    /// The requested input does not exist. The value is the number of inputs in the flight.
     #[error("the flight has {0} inputs; they are counted from 1")]
     NoSuchInput(usize),
     /// The replay differs from the recording before the branch begins.
@@ -81,71 +80,81 @@ pub enum BranchError {
 ///
 /// [`BranchError`] if there is no such input, or the flight does not replay up to there.
 pub fn branch(flight: &Flight, alteration: Turn, trace: &mut Trace) -> Result<Branched, BranchError> {
-    let (lost_index, lost_at, lost_input) = find_input(flight, alteration.input)?;
+    let omitted = find_input(flight, alteration.input)?;
     let mut tracer = ReplayTrace::new(flight, trace);
-    let start = tracer.start;
-    let (_, recording_end) = flight.times();
+    let (recording_start, recording_end) = flight.times();
     let mut player = caught(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
     let mut disk = BranchDisk::default();
     let mut first_difference = None;
-    let kept_steps = flight.steps.iter().enumerate().filter(|(step_index, _)| *step_index != lost_index);
-    for (step_index, step) in kept_steps {
+    for (step_index, step) in flight.steps.iter().enumerate() {
+        if step_index == omitted.step_index {
+            continue;
+        }
         tracer.record_step(step);
         // The outer error is a panic, and the inner one an output that differs from the recording.
         match caught(|| player.step(step)) {
             Ok(Ok(replayed_output)) => {
                 record_matching_step(flight, step_index, &mut tracer, &mut disk, replayed_output.as_ref())
             }
-            Ok(Err(difference)) if step_index > lost_index => {
+            Ok(Err(difference)) if step_index > omitted.step_index => {
                 first_difference = Some((step_index, difference));
                 break;
             }
             Ok(Err(difference)) => return Err(BranchError::Differs(difference.to_string())),
             Err(message) => return Err(BranchError::Differs(message)),
         }
+        // `Settled` marks the point at which the driver has drained all outputs.
         if *step == Step::Settled {
             tracer.record_state(player.node());
         }
     }
-    let final_state = player.node().standing();
-    let (_, recorded_state) = replay_unchanged(flight, flight.steps.len());
+    let final_soft_state = player.node().standing();
+    let recorded_soft_state = replay_unchanged(flight, flight.steps.len()).soft_state;
     let mut outcome = Branched {
-        lost: lost_input.clone(),
-        at: lost_at.saturating_since(start),
+        lost: omitted.input.clone(),
+        at: omitted.at.saturating_since(recording_start),
         divergence: None,
         unread: 0,
         broken: None,
-        soft_states: [final_state, recorded_state],
+        soft_states: [final_soft_state, recorded_soft_state],
     };
     let Some((step_index, difference)) = first_difference else { return Ok(outcome) };
-    let now = tracer.now;
-    let replayed_output = difference.found.map(|found| *found);
-    let (recorded_output, _) = replay_unchanged(flight, step_index + 1);
+    let diverged_at = tracer.now;
+    let replayed_output = difference.found.map(|boxed_output| *boxed_output);
+    // The recording has only a digest of each output, so a replay must reproduce the output itself.
+    let recorded_output = replay_unchanged(flight, step_index + 1).last_output;
     outcome.divergence = Some(Divergence {
-        at: now.saturating_since(start),
+        at: diverged_at.saturating_since(recording_start),
         now: replayed_output.clone(),
         then: recorded_output,
     });
     let external_inputs = flight.steps[step_index..].iter().filter_map(external_input).collect();
-    let mut world = BranchWorld { node: player.into_node(), tracer, disk, external_inputs, now };
+    let mut world = BranchWorld { node: player.into_node(), tracer, disk, external_inputs, now: diverged_at };
+    let replay_end = recording_end.min(diverged_at + RECORDING_TAIL_MAX);
     let result = caught(|| {
         if let Some(output) = replayed_output {
             world.handle_output(&output);
         }
-        world.run(recording_end.min(now + RECORDING_TAIL_MAX) + alteration.then)
+        world.run(replay_end + alteration.then)
     });
-    // Either a panic or a broken invariant.
+    // The outer error is a panic, and the inner one a violated invariant.
     outcome.broken = result.flatten().err();
-    outcome.soft_states = [world.node.standing(), recorded_state];
+    outcome.soft_states = [world.node.standing(), recorded_soft_state];
     outcome.unread = world.disk.unread;
     Ok(outcome)
 }
 
-/// Finds the input with this number, counted from 1. Returns the index of its step, its time, and the input.
-fn find_input(flight: &Flight, input_number: usize) -> Result<(usize, Instant, &Input), BranchError> {
-    let inputs = flight.steps.iter().enumerate().filter_map(|(index, step)| match step {
-        Step::Input(at, input) => Some((index, *at, input)),
+struct RecordedInput<'a> {
+    step_index: usize,
+    at: Instant,
+    input: &'a Input,
+}
+
+/// Finds the input with this number, counted from 1.
+fn find_input(flight: &Flight, input_number: usize) -> Result<RecordedInput<'_>, BranchError> {
+    let inputs = flight.steps.iter().enumerate().filter_map(|(step_index, step)| match step {
+        Step::Input(at, input) => Some(RecordedInput { step_index, at: *at, input }),
         Step::Output(_) | Step::Timeout(_) | Step::Settled | Step::Said(_) => None,
     });
     if input_number > 0
@@ -173,7 +182,7 @@ fn record_matching_step(
     }
 }
 
-/// Returns the state of the next snapshot that was built after this step. It is empty if the recording ends earlier.
+/// Returns the bytes of the next snapshot that was built after this step, or no bytes if the recording has none.
 fn recorded_snapshot(flight: &Flight, step_index: usize) -> Bytes {
     let snapshot_state = flight.steps[step_index..].iter().find_map(|step| match step {
         Step::Input(_, Input::SnapshotBuilt(state)) => Some(state.clone()),
@@ -182,10 +191,16 @@ fn recorded_snapshot(flight: &Flight, step_index: usize) -> Bytes {
     snapshot_state.unwrap_or_default()
 }
 
-/// Returns the input of a step with its time, unless it is a result of the recorded disk.
-fn external_input(step: &Step) -> Option<(Instant, Input)> {
-    let Step::Input(now, input) = step else { return None };
-    if is_disk_result(input) { None } else { Some((*now, input.clone())) }
+/// An input, and the time at which the node receives it.
+struct ScheduledInput {
+    at: Instant,
+    input: Input,
+}
+
+/// Returns the input of a step, unless it is a result of the recorded disk.
+fn external_input(step: &Step) -> Option<ScheduledInput> {
+    let Step::Input(at, input) = step else { return None };
+    if is_disk_result(input) { None } else { Some(ScheduledInput { at: *at, input: input.clone() }) }
 }
 
 fn is_disk_result(input: &Input) -> bool {
@@ -207,8 +222,15 @@ fn is_disk_result(input: &Input) -> bool {
     }
 }
 
-/// Replays the first steps without changes. Returns the output of the last one, and the role of the node after it.
-fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Option<SoftState>) {
+/// Where a replay without changes has ended.
+struct UnchangedReplay {
+    /// Output of the last step, if that step is an output.
+    last_output: Option<Output>,
+    soft_state: Option<SoftState>,
+}
+
+/// Replays the first `step_count` steps without changes.
+fn replay_unchanged(flight: &Flight, step_count: usize) -> UnchangedReplay {
     let mut player = flight.player();
     let mut last_output = None;
     for step in &flight.steps[..step_count] {
@@ -216,14 +238,13 @@ fn replay_unchanged(flight: &Flight, step_count: usize) -> (Option<Output>, Opti
         let Ok(Ok(replayed_output)) = caught(|| player.step(step)) else { break };
         last_output = replayed_output;
     }
-    (last_output, player.node().standing())
+    UnchangedReplay { last_output, soft_state: player.node().standing() }
 }
 
 /// A disk on which every operation succeeds.
 #[derive(Default)]
 struct BranchDisk {
-    /// Pending results, with their times.
-    pending_results: VecDeque<(Instant, Input)>,
+    pending_results: VecDeque<ScheduledInput>,
     /// Number of reads that have returned no records.
     unread: usize,
 }
@@ -243,7 +264,7 @@ impl BranchDisk {
             | Output::Gossip(_)
             | Output::Event(_) => return,
         };
-        self.pending_results.push_back((now + DISK_LATENCY, result));
+        self.pending_results.push_back(ScheduledInput { at: now + DISK_LATENCY, input: result });
     }
 
     /// Removes a pending result that the recording has already delivered.
@@ -255,15 +276,16 @@ impl BranchDisk {
             (Input::SnapshotBuilt(_), Input::SnapshotBuilt(_)) => true,
             _ => false,
         };
-        self.pending_results.retain(|(_, pending)| !is_same_result(pending));
+        self.pending_results.retain(|pending| !is_same_result(&pending.input));
     }
 
     fn next_result_at(&self) -> Option<Instant> {
-        self.pending_results.front().map(|(at, _)| *at)
+        self.pending_results.front().map(|pending| pending.at)
     }
 
-    fn take_result(&mut self) -> Option<Input> {
-        let (_, input) = self.pending_results.pop_front()?;
+    /// Removes the next result, if it is due at `now`.
+    fn take_due_result(&mut self, now: Instant) -> Option<Input> {
+        let input = self.pending_results.pop_front_if(|pending| pending.at <= now)?.input;
         if matches!(input, Input::Read { .. }) {
             self.unread += 1;
         }
@@ -273,11 +295,12 @@ impl BranchDisk {
 
 /// The world of the node after the first difference.
 struct BranchWorld<'a> {
+    /// Its state machine is a stand-in that returns the recorded results.
     node: Node<StandIn>,
     tracer: ReplayTrace<'a>,
     disk: BranchDisk,
     /// Recorded inputs from outside the node, in order.
-    external_inputs: VecDeque<(Instant, Input)>,
+    external_inputs: VecDeque<ScheduledInput>,
     now: Instant,
 }
 
@@ -286,21 +309,18 @@ impl BranchWorld<'_> {
     fn run(&mut self, until: Instant) -> Result<(), String> {
         self.drain_outputs()?;
         loop {
-            let next_external_at = self.external_inputs.front().map(|(at, _)| *at);
+            let next_external_at = self.external_inputs.front().map(|external| external.at);
             let event_times = [self.disk.next_result_at(), next_external_at, self.node.deadline()];
-            let next_at = event_times.into_iter().flatten().min();
-            let Some(next_at) = next_at else { return Ok(()) };
+            let Some(next_at) = event_times.into_iter().flatten().min() else { return Ok(()) };
             if next_at > until {
                 return Ok(());
             }
             self.now = self.now.max(next_at);
             let now = self.now;
-            if self.disk.next_result_at().is_some_and(|at| at <= now)
-                && let Some(result) = self.disk.take_result()
-            {
+            if let Some(result) = self.disk.take_due_result(now) {
                 self.deliver(result);
-            } else if let Some((_, input)) = self.external_inputs.pop_front_if(|(at, _)| *at <= now) {
-                self.deliver(input);
+            } else if let Some(external) = self.external_inputs.pop_front_if(|external| external.at <= now) {
+                self.deliver(external.input);
             } else {
                 self.tracer.record_timeout(now);
                 self.node.handle_timeout(now);
@@ -317,12 +337,14 @@ impl BranchWorld<'_> {
     fn handle_output(&mut self, output: &Output) {
         self.tracer.record_output(output);
         let node = &mut self.node;
-        self.disk.start_operation(self.now, output, || match node.poll_job() {
-            Some(rivven_cluster::node::Job::Snapshot(job)) => job.write(),
+        let build_snapshot = || match node.poll_job() {
+            Some(Job::Snapshot(job)) => job.write(),
             _ => unreachable!("a snapshot job follows its announcement"),
-        });
+        };
+        self.disk.start_operation(self.now, output, build_snapshot);
     }
 
+    /// Handles all outputs of the node. Fails if an invariant is violated afterwards.
     fn drain_outputs(&mut self) -> Result<(), String> {
         while let Some(output) = self.node.poll() {
             self.handle_output(&output);

@@ -25,22 +25,22 @@ use crate::kit::trace::{Record, Trace};
 pub enum Ending {
     /// All outputs are the same.
     Same,
-    /// The node panicked on the last step, as in the recording.
+    /// The node panicked with this message on the last step, as in the recording.
     PanickedAgain(String),
     /// All outputs are the same, up to a panic of the state machine. A flight does not contain the state machine.
     PanickedOutside,
     /// The recorded node panicked, and the replay did not.
     PanicsNoMore,
-    /// The output of this step is different.
+    /// The output of the step with this index is different.
     Differs(usize, Difference),
-    /// The node panicked or broke an invariant at this step.
+    /// The node panicked or violated an invariant at the step with this index. The string is the panic message.
     Broken(usize, String),
 }
 
 /// Result of a replay.
 #[derive(Debug)]
 pub struct Played {
-    /// How it ended.
+    /// How the replay ended.
     pub ending: Ending,
     /// Number of steps that were replayed.
     pub steps: usize,
@@ -51,12 +51,12 @@ pub struct Played {
 }
 
 impl Played {
-    /// Checks that the replay is the same as the recording.
+    /// Returns `true` if the replay has reproduced the recording.
     #[must_use]
     pub fn is_same(&self) -> bool {
-        let is_same =
+        let has_same_outputs =
             matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedOutside);
-        is_same && self.missing_results == 0
+        has_same_outputs && self.missing_results == 0
     }
 }
 
@@ -74,12 +74,13 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
     let mut player = match caught(|| flight.player()) {
         Ok(player) => player,
         Err(message) => {
+            // The initial state of the node (its image) is unusable. That counts against the first step.
             outcome.ending = Ending::Broken(0, format!("no node can be made of its image: {message}"));
             return outcome;
         }
     };
     tracer.record_state(player.node());
-    for step in &flight.steps {
+    for (step_index, step) in flight.steps.iter().enumerate() {
         tracer.record_step(step);
         // The outer error is a panic, and the inner one an output that differs from the recording.
         match caught(|| player.step(step)) {
@@ -89,14 +90,15 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
                 tracer.record_output(&output);
             }
             Ok(Err(difference)) => {
-                outcome.ending = Ending::Differs(outcome.steps, difference);
+                outcome.ending = Ending::Differs(step_index, difference);
                 return outcome;
             }
             Err(message) => return outcome_of_panic(flight, outcome, message),
         }
+        // `Settled` marks the point at which the driver has drained all outputs.
         if *step == Step::Settled {
             if let Err(message) = caught(|| player.node().assert_invariants()) {
-                outcome.ending = Ending::Broken(outcome.steps, message);
+                outcome.ending = Ending::Broken(step_index, message);
                 return outcome;
             }
             tracer.record_state(player.node());
@@ -104,36 +106,39 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
         outcome.steps += 1;
         outcome.missing_results = player.node().state_machine().missed();
     }
+    // `reason` says why the recording was saved.
     if let Reason::Panicked(_) = flight.reason {
         return outcome_of_recorded_panic(flight, outcome, player);
     }
     outcome
 }
 
-/// Handles a panic. It is expected if the recording ended with it.
+/// Completes the outcome of a replay that has panicked. The panic is expected if the recording ends with one.
 fn outcome_of_panic(flight: &Flight, mut outcome: Played, message: String) -> Played {
-    let later_steps = flight.steps.get(outcome.steps + 1..).unwrap_or_default();
+    let failed_step_index = outcome.steps;
+    let later_steps = flight.steps.get(failed_step_index + 1..).unwrap_or_default();
     // `Step::Said` is a recorded result of the state machine, which belongs to the step before it.
     let is_last_step = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
     outcome.ending = match &flight.reason {
         Reason::Panicked(_) if is_last_step => Ending::PanickedAgain(message),
         Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
-            Ending::Broken(outcome.steps, message)
+            Ending::Broken(failed_step_index, message)
         }
     };
     outcome
 }
 
-/// Decides how a replay ended if the recorded node panicked after the last step.
+/// Completes the outcome of a replay whose recorded node panicked after the last step.
 ///
 /// The panic was either in the next output or in the state machine.
 fn outcome_of_recorded_panic(flight: &Flight, mut outcome: Played, mut player: Player<StandIn>) -> Played {
-    if let Err(message) = caught(|| while player.poll().is_some() {}) {
+    let drain_outputs = || while player.poll().is_some() {};
+    if let Err(message) = caught(drain_outputs) {
         return outcome_of_panic(flight, outcome, message);
     }
-    let missing_results = player.node().state_machine().missed();
-    // The state machine panicked before it could answer these calls.
-    outcome.ending = if missing_results > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
+    // A call without a recorded result is one in which the state machine panicked, so it is not a difference.
+    let has_unanswered_call = player.node().state_machine().missed() > 0;
+    outcome.ending = if has_unanswered_call { Ending::PanickedOutside } else { Ending::PanicsNoMore };
     outcome.missing_results = 0;
     outcome
 }
@@ -171,14 +176,13 @@ impl<'a> ReplayTrace<'a> {
     fn record_input(&mut self, now: Instant, input: &Input) {
         self.now = now;
         let at = self.elapsed_nanos();
-        let node = self.node_id.value();
-        // The peers are not recorded. The timeline still needs the sending of a message, to draw an arrow.
+        // The peers are not recorded, so their side of a message is made up here. The timeline needs it for the arrow.
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node_id), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
             self.trace.draw(|timeline| timeline.record(at, &send_record));
         }
-        self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
+        self.trace.record(at, &Record::Input { node: self.node_id.value(), now: now.as_nanos(), input });
     }
 
     fn record_timeout(&mut self, now: Instant) {
@@ -200,6 +204,7 @@ impl<'a> ReplayTrace<'a> {
         }
     }
 
+    /// Adds the state of the node to the timeline, after its outputs were drained.
     fn record_state(&mut self, node: &Node<StandIn>) {
         let at = self.elapsed_nanos();
         let node_id = self.node_id.value();

@@ -7,12 +7,15 @@
 //!
 //! The disk of such a node has no faults while its process runs, because a published release cannot be fixed.
 //!
-//! Three known differences are no violations. Release 0.1.0 calls a transaction malformed, where later ones reject it
-//! for the feature level. Releases before 0.1.3 serve a removed node. Releases before 0.1.4 report the end of a
-//! partition before they know it.
+//! The checkers tolerate three known differences:
+//!
+//! - Release 0.1.0 rejects a transaction as malformed, and later releases because the feature level is too low.
+//! - Releases before 0.1.3 serve a removed node.
+//! - Releases before 0.1.4 report the end offset of a partition before they know that offset.
 
 pub(crate) mod protocol;
 
+use core::mem;
 use std::collections::BTreeMap;
 use std::io::{BufReader, BufWriter};
 use std::path::PathBuf;
@@ -26,9 +29,9 @@ use self::protocol::{Call, Files, Limits, Refusal, Start, Turn};
 use crate::cluster::scenario::conditions::Program;
 use crate::cluster::scenario::shape::Store;
 use crate::cluster::scenario::{Scenario, WorldKind};
-use crate::kit::faults::{FaultKind, Window};
+use crate::kit::faults::FaultKind;
 
-/// Faults that such a node does not have: its disk is sound, and its program is the key-value store.
+/// Faults that a node of an earlier release never gets: its disk is sound, and it always runs the key-value store.
 const EXCLUDED_FAULTS: [FaultKind; 14] = [
     FaultKind::BitRot,
     FaultKind::Clone,
@@ -46,27 +49,31 @@ const EXCLUDED_FAULTS: [FaultKind; 14] = [
     FaultKind::WrongProgram,
 ];
 
-/// Returns the scenario of a seed, if its nodes are upgraded and have a segment log.
+/// Returns the scenario of a seed, if it has a rolling upgrade and an earlier release can run it.
 #[must_use]
 pub fn upgrade(seed: u64) -> Option<Scenario> {
     let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &EXCLUDED_FAULTS.into());
     let shape = &mut scenario.shape;
-    // A release has no knobs, and the world cannot see it shut down gracefully.
+    // The child process runs only the key-value store, and cannot lower the internal limits (knobs) of its library.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
-    // `FaultKind` is ordered by declaration. `Decay` and all later kinds rule a scenario out, except for targeted faults.
-    let is_maintenance =
-        |window: &Window| window.fault.kind() >= FaultKind::Decay && window.fault.kind() != FaultKind::Strike;
-    let has_maintenance = scenario.faults.iter().any(is_maintenance);
-    let is_supported = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
-    let has_upgrade = shape.upgrade_at > 0;
-    (has_upgrade && is_supported).then_some(scenario)
+    let has_unsupported_fault = scenario.faults.iter().any(|window| is_unsupported(window.fault.kind()));
+    let is_supported = shape.store == Store::Segments && !shape.is_large() && !has_unsupported_fault;
+    (shape.has_upgrade() && is_supported).then_some(scenario)
+}
+
+/// Returns `true` if a scenario with this kind of fault is skipped.
+///
+/// These are `Decay` and the kinds declared after it, which need access to the running node or shut it down
+/// gracefully. The exception is `Strike`, a fault that is aimed at a state transition.
+fn is_unsupported(kind: FaultKind) -> bool {
+    kind >= FaultKind::Decay && kind != FaultKind::Strike
 }
 
 /// A release whose nodes take part in a run.
 #[derive(Clone, Debug)]
 pub struct Release {
-    /// The program that runs one of its nodes.
+    /// Path of the binary that runs one of its nodes.
     pub program: PathBuf,
     /// Highest feature level that it supports.
     pub feature_level: u16,
@@ -80,7 +87,7 @@ pub(crate) struct ReleasedNode {
 }
 
 impl Release {
-    /// Starts a node on these files.
+    /// Starts a node on these log files. Returns the node and its first response.
     ///
     /// # Errors
     ///
@@ -116,23 +123,25 @@ impl Release {
             segment_bytes,
         };
         let mut node = ReleasedNode::launch(self);
-        let turn = node.call::<Result<Turn, Refusal>>(&start)?;
-        Ok((node, turn))
+        let response: Result<Turn, Refusal> = node.call(&start);
+        Ok((node, response?))
     }
 }
 
 impl Turn {
-    /// Takes the state of `next`, and appends its outputs and results to those that are still pending.
-    pub(crate) fn merge(&mut self, mut next: Turn) {
-        self.outputs.append(&mut next.outputs);
-        self.results.append(&mut next.results);
-        self.executed.append(&mut next.executed);
-        self.ended.append(&mut next.ended);
-        let Turn { outputs, results, executed, ended, .. } = core::mem::replace(self, next);
-        self.outputs = outputs;
-        self.results = results;
-        self.executed = executed;
-        self.ended = ended;
+    /// Adopts the node state of a newer response, and appends its queues to those of this response.
+    pub(crate) fn merge(&mut self, mut newer: Turn) {
+        self.outputs.append(&mut newer.outputs);
+        self.results.append(&mut newer.results);
+        self.executed.append(&mut newer.executed);
+        self.ended.append(&mut newer.ended);
+        *self = Turn {
+            outputs: mem::take(&mut self.outputs),
+            results: mem::take(&mut self.results),
+            executed: mem::take(&mut self.executed),
+            ended: mem::take(&mut self.ended),
+            ..newer
+        };
     }
 }
 
@@ -175,7 +184,7 @@ impl ReleasedNode {
 
 impl Drop for ReleasedNode {
     fn drop(&mut self) {
-        // The child ends by itself after its last response. A run that breaks a rule drops the node earlier.
+        // The child ends by itself after its last response. A run that ends in a violation drops it earlier.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

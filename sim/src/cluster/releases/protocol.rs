@@ -1,5 +1,8 @@
 //! The messages between the simulator and a node of an earlier release, on the node's standard input and output.
 //!
+//! The simulator sends one [`Start`] and then a series of [`Call`]s. The node responds to each with a [`Turn`], except
+//! that it can refuse the start, and responds to [`Call::Stop`] with its [`Files`].
+//!
 //! This file is compiled against both versions of the library. The library's types have the same encoding in all
 //! releases, because they appear in messages and recordings.
 
@@ -14,16 +17,17 @@ use rivven_cluster::wire::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Files of a disk, with their names.
+/// The name and the contents of each file on a disk.
 pub type Files = Vec<(String, Vec<u8>)>;
 
-/// How a node starts.
+/// The first request: the configuration of the node, and the files on its disk.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Start {
     pub id: NodeId,
     pub address: PeerName,
     pub peers: Vec<PeerName>,
     pub timing: Timing,
+    /// Flow control of Raft's replication.
     pub flow: Flow,
     /// Whether the node may become a voter.
     pub votes: bool,
@@ -37,7 +41,7 @@ pub struct Start {
     pub segment_bytes: u64,
 }
 
-/// The limits that all releases have.
+/// The fields of the library's `node::Limits` that all releases have. They are documented there.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Limits {
     pub proposals_max: u64,
@@ -48,13 +52,16 @@ pub struct Limits {
     pub answer_bytes_per_turn: u64,
 }
 
-/// What the simulator asks of a node that runs.
+/// A request to a running node.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum Call {
+    /// Passes an input to the node at this time.
     Handle(Instant, Input),
+    /// Fires the timers that are due at this time.
     Timeout(Instant),
-    /// Returns the files. The last write is undone if it `is_lost`.
+    /// Ends the process, which returns its files.
     Stop {
+        /// Whether the last write is lost, and so is missing from the files.
         is_lost: bool,
     },
 }
@@ -62,12 +69,14 @@ pub enum Call {
 /// Why a node does not start.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum Refusal {
+    /// The node was removed from the cluster.
     Removed,
+    /// The release does not support the feature level of the cluster.
     Outdated,
     Other(String),
 }
 
-/// A command that was executed.
+/// A command that the state machine has applied, and its result.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Executed {
     pub index: LogIndex,
@@ -75,36 +84,38 @@ pub struct Executed {
     pub answer: Vec<u8>,
 }
 
-/// State of a replica.
+/// State of a partition replica.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Replica {
     pub id: PartitionId,
     /// The epoch in which the replica leads, if it does.
     pub leads: Option<LeaderEpoch>,
     pub high_watermark: Offset,
-    /// End of the durable part of the log.
+    /// Offset after the last durable record.
     pub durable: Offset,
     /// First offset of the log.
     pub start: Offset,
+    /// Minimum size of the ISR.
     pub min_in_sync: u64,
 }
 
-/// State of a node after a call.
+/// The response to a request: what the node has produced since its previous response, and its state.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Turn {
     pub outputs: VecDeque<Output>,
-    /// Results of reads and of work in the background, which the node receives later.
+    /// Results of reads and background jobs, which the simulator later passes back to the node as inputs.
     pub results: VecDeque<Input>,
     pub deadline: Option<Instant>,
     pub halted: Option<Halt>,
     /// Raft's soft state: role, term and leader.
     pub standing: Option<(Role, Term, Option<NodeId>)>,
+    /// Positions in the Raft log, such as the commit index.
     pub indexes: Option<Indexes>,
     pub membership: Option<Membership>,
     pub has_committed_in_its_term: bool,
     pub replicas: Vec<Replica>,
     pub executed: Vec<Executed>,
-    /// IDs of the sessions that have ended, each with the index of the entry that ended it.
+    /// The sessions that have ended, as `(session ID, index of the entry that ended it)`. A session ID is a log index.
     pub ended: Vec<(LogIndex, LogIndex)>,
 }
 
@@ -119,9 +130,9 @@ pub fn write<T: Serialize>(writer: &mut impl Write, value: &T) -> Result<(), Err
 
 /// Reads a value that [`write()`] has written.
 pub fn read<T: DeserializeOwned>(reader: &mut impl Read) -> Result<T, Error> {
-    let mut length = [0; 4];
-    reader.read_exact(&mut length)?;
-    let length = usize::try_from(u32::from_le_bytes(length)).map_err(Error::other)?;
+    let mut length_prefix = [0; size_of::<u32>()];
+    reader.read_exact(&mut length_prefix)?;
+    let length = usize::try_from(u32::from_le_bytes(length_prefix)).map_err(Error::other)?;
     let mut bytes = vec![0; length];
     reader.read_exact(&mut bytes)?;
     codec::decode_state(&bytes).map_err(Error::other)

@@ -12,9 +12,10 @@ use crate::cluster::world::{Options, contain};
 use crate::kit::rule::Rule;
 pub use crate::kit::search::inevitable::*;
 
-/// Replays a failing scenario with other random draws from a series of times on.
+/// Finds the time after which a scenario fails regardless of its later random choices.
 ///
-/// The scenario breaks `rule` at the time `violated_at`. Each run gets its application from `new_app`.
+/// The scenario violates `rule` at `violated_at`. The search replays it up to various times, and continues from each
+/// with new seeds. `question` holds the parameters of the search. Each run gets its application from `new_app`.
 #[must_use]
 pub fn find_inevitable_time<A: Application>(
     scenario: &Scenario,
@@ -23,15 +24,10 @@ pub fn find_inevitable_time<A: Application>(
     violated_at: Duration,
     question: &Question,
 ) -> Answer {
+    // The type of the application is erased, so that the world is compiled only once.
+    let new_erased_app = || Erased::new(new_app());
     search(violated_at, question, &|redraw_at, attempt| {
-        violates_after_redraw(
-            scenario,
-            &|| Erased::new(new_app()),
-            rule,
-            redraw_at,
-            attempt,
-            &question.ignored,
-        )
+        violates_after_redraw(scenario, &new_erased_app, rule, redraw_at, attempt, &question.ignored)
     })
 }
 
@@ -41,7 +37,9 @@ pub fn ask_built_in(scenario: &Scenario, rule: Rule, violated_at: Duration, ques
     find_inevitable_time(scenario, &|| DefaultApp::new(&scenario.shape), rule, violated_at, question)
 }
 
-/// Checks that the run breaks the rule when its random draws change at the time `redraw_at`. `attempt` numbers the attempt.
+/// Returns `true` if the run still violates `rule` when it is reseeded at `redraw_at`.
+///
+/// `attempt` selects the new seed.
 fn violates_after_redraw<'a>(
     scenario: &Scenario,
     new_app: &dyn Fn() -> Erased<'a>,
@@ -50,10 +48,12 @@ fn violates_after_redraw<'a>(
     attempt: u64,
     ignored: &BTreeSet<Rule>,
 ) -> bool {
+    // `contain` reports a panic as a violation.
     let report = contain(|report| {
         let options = Options { ignored: ignored.clone(), ..Options::default() };
         let mut world = World::new(scenario.clone(), new_app(), options);
-        if world.play_until(redraw_at) {
+        let is_running = world.play_until(redraw_at);
+        if is_running {
             world.redraw(scenario.root().child("other luck", attempt));
         }
         *report = world.run();

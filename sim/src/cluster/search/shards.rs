@@ -28,32 +28,34 @@ use rivven_cluster::sorted_map::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::search::sweep::{Order, Summary};
+use crate::kit::search::UNSHARDED;
 pub use crate::kit::search::parse_shard;
 use crate::kit::trace::TRACE_FORMAT;
 
 /// Result of one shard.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Shard {
-    /// Commit of the program that ran it.
+    /// Git commit of the binary that ran the shard.
     pub commit: String,
-    /// Seeds that it had to run, and how.
+    /// Configuration of the sweep, including the number of this shard.
     pub order: Order,
-    /// Whether it ran all of them, and was not stopped earlier.
+    /// Whether the shard has run all its seeds, and was not stopped early.
     pub is_whole: bool,
-    /// Time that it took.
+    /// Wall-clock time that the shard took.
     pub took: Duration,
-    /// Sum of its runs.
+    /// Aggregated results of its runs.
     pub summary: Summary,
 }
 
-/// Contents of a saved file.
+/// Contents of a saved file. `S` is a `&Shard` for writing, and raw JSON for reading until the format is checked.
 #[derive(Deserialize, Serialize)]
 struct ShardFile<S> {
+    /// The [`TRACE_FORMAT`] of the build that wrote the file.
     trace_format: u64,
     shard: S,
 }
 
-/// Reason why shards cannot be added up.
+/// Reason why shards cannot be merged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ShardError {
     /// The file was not written by `sweep --save`.
@@ -72,12 +74,12 @@ pub enum ShardError {
     #[error("shard {0} appears twice")]
     Duplicate(u64),
     /// Shards are missing. Run them, or wait until they are done.
-    #[error("of {of} shards these are missing: {}", join_numbers(.missing))]
+    #[error("of {shard_count} shards these are missing: {}", join_numbers(.missing))]
     Missing {
         /// Numbers of the missing shards.
         missing: Vec<u64>,
-        /// Number of all shards.
-        of: u64,
+        /// Total number of shards in the sweep.
+        shard_count: u64,
     },
     /// A shard was stopped before its end. Run it again without `--minutes`, or with a higher limit.
     #[error("shard {0} was stopped before its end")]
@@ -109,9 +111,30 @@ impl Shard {
         }
         serde_json::from_value(file.shard).map_err(to_malformed)
     }
+
+    fn number(&self) -> u64 {
+        let (number, _) = self.order.shard;
+        number
+    }
+
+    fn shard_count(&self) -> u64 {
+        let (_, shard_count) = self.order.shard;
+        shard_count
+    }
+
+    /// Returns the configuration of the whole sweep, with fixed values for the settings in which its shards differ.
+    fn sweep_config(&self) -> Order {
+        Order { shard: UNSHARDED, jobs: 1, ..self.order.clone() }
+    }
+
+    fn is_from_same_sweep(&self, other: &Shard) -> bool {
+        self.commit == other.commit
+            && self.shard_count() == other.shard_count()
+            && self.sweep_config() == other.sweep_config()
+    }
 }
 
-/// Adds up all shards of one sweep. Returns the configuration of the whole sweep, the sum, and the total time.
+/// Merges all shards of one sweep.
 ///
 /// # Errors
 ///
@@ -119,41 +142,35 @@ impl Shard {
 pub fn merge(shards: Vec<Shard>) -> Result<(Order, Summary, Duration), ShardError> {
     let mut shards_by_number = SortedMap::new();
     for shard in shards {
-        let (number, _) = shard.order.shard;
+        let number = shard.number();
         let duplicate = shards_by_number.insert(number, shard);
         if duplicate.is_some() {
             return Err(ShardError::Duplicate(number));
         }
     }
     let (first_number, first_shard) = shards_by_number.first_key_value().ok_or(ShardError::NoShards)?;
-    // The commit and the configuration, without the settings in which the shards of one sweep may differ.
-    let sweep_identity = |shard: &Shard| {
-        let (_, shard_count) = shard.order.shard;
-        let config = Order { shard: (1, shard_count), jobs: 1, ..shard.order.clone() };
-        (shard.commit.clone(), config)
-    };
-    let (commit, config) = sweep_identity(first_shard);
     for (number, shard) in &shards_by_number {
-        if sweep_identity(shard) != (commit.clone(), config.clone()) {
+        if !shard.is_from_same_sweep(first_shard) {
             return Err(ShardError::DifferentSweeps(*first_number, *number));
         }
         if !shard.is_whole {
             return Err(ShardError::Incomplete(*number));
         }
     }
-    let (_, shard_count) = config.shard;
-    let missing_numbers: Vec<u64> =
+    let shard_count = first_shard.shard_count();
+    let missing: Vec<u64> =
         (1..=shard_count).filter(|number| !shards_by_number.contains_key(number)).collect();
-    if !missing_numbers.is_empty() {
-        return Err(ShardError::Missing { missing: missing_numbers, of: shard_count });
+    if !missing.is_empty() {
+        return Err(ShardError::Missing { missing, shard_count });
     }
-    let mut total = Summary::default();
+    let config = first_shard.sweep_config();
+    let mut summary = Summary::default();
     let mut total_time = Duration::ZERO;
     for shard in shards_by_number.into_values() {
         total_time += shard.took;
-        total.merge(shard.summary);
+        summary.merge(shard.summary);
     }
-    Ok((Order { shard: (1, 1), ..config }, total, total_time))
+    Ok((config, summary, total_time))
 }
 
 #[cfg(test)]
@@ -187,7 +204,7 @@ mod tests {
         let refuses = |shards: Vec<Shard>| merge(shards).map(|_| ()).unwrap_err();
         assert_eq!(refuses(vec![]), ShardError::NoShards);
         assert_eq!(refuses(vec![shard(1), shard(1)]), ShardError::Duplicate(1));
-        assert_eq!(refuses(vec![shard(2)]), ShardError::Missing { missing: vec![1, 3], of: 3 });
+        assert_eq!(refuses(vec![shard(2)]), ShardError::Missing { missing: vec![1, 3], shard_count: 3 });
         let other = Shard { commit: "def".to_owned(), ..shard(2) };
         assert_eq!(refuses(vec![shard(1), other, shard(3)]), ShardError::DifferentSweeps(1, 2));
         let mut fewer = shard(2);

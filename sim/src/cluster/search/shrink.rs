@@ -27,7 +27,7 @@ pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Rep
     Some(shrink_any(scenario, violation, runs_max, &|scenario| violation_of(run(scenario), rule)))
 }
 
-/// Like [`shrink`], on several threads. `on_progress` receives each smaller scenario, and returns whether to continue.
+/// Like [`shrink`], on `jobs` threads. `on_progress` receives each smaller scenario, and returns whether to continue.
 pub fn shrink_in_parallel(
     scenario: &Scenario,
     runs_max: u64,
@@ -39,9 +39,10 @@ pub fn shrink_in_parallel(
     let rule = violation.rule;
     let find_failures = |scenarios: &[Scenario]| {
         std::thread::scope(|scope| {
-            let threads = Vec::from_iter(
-                scenarios.iter().map(|candidate| scope.spawn(move || violation_of(run(candidate), rule))),
-            );
+            let mut threads = Vec::new();
+            for candidate in scenarios {
+                threads.push(scope.spawn(move || violation_of(run(candidate), rule)));
+            }
             threads.into_iter().map(|thread| thread.join().expect("a world contains its panics")).collect()
         })
     };
@@ -54,7 +55,9 @@ fn violation_of(report: Report, rule: Rule) -> Option<(Violation, Duration)> {
     (violation.rule == rule).then_some((violation, report.simulated))
 }
 
-/// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.
+/// Finds out which faults a violation needs, by rerunning the scenario without each of them in turn.
+///
+/// Returns each fault (a [`Window`] of the plan) with the violation that occurs without it, if any.
 pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Window, Option<Violation>)> {
     let reruns = scenario.faults.iter().map(|window| {
         let mut reduced_scenario = scenario.clone();
@@ -65,7 +68,9 @@ pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Win
 }
 
 impl Shrink for Scenario {
+    /// Each reduction turns off or scales down one part of the workload or the environment (see [`Shape`]).
     const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[
+        // No clients of locks and transactions, or else one fewer.
         |scenario| with_shape_change(scenario, |shape| shape.coordinators = 0),
         |scenario| {
             with_shape_change(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1))
@@ -75,12 +80,14 @@ impl Shrink for Scenario {
             with_shape_change(scenario, |shape| shape.clients = shape.clients.saturating_sub(1).max(1))
         },
         without_last_node,
+        // Unlimited bandwidth, and no scheduling stalls.
         |scenario| {
             with_shape_change(scenario, |shape| {
                 shape.link_kbits = 0;
                 shape.stall_micros = 0;
             })
         },
+        // No pause of the workload, idle compaction, producer with a short timeout, or flight recorder.
         |scenario| {
             with_shape_change(scenario, |shape| {
                 shape.rest = None;
@@ -89,6 +96,7 @@ impl Shrink for Scenario {
                 shape.records_flights = false;
             })
         },
+        // No invalid requests, node that an operator adds, or gossip address of `0.0.0.0`.
         |scenario| {
             with_shape_change(scenario, |shape| {
                 shape.blunders = false;
@@ -96,17 +104,24 @@ impl Shrink for Scenario {
                 shape.gossips_at_wildcard = false;
             })
         },
+        // No node at a distant site.
         |scenario| with_shape_change(scenario, |shape| shape.distance = 0),
         |scenario| with_shape_change(scenario, |shape| shape.has_noisy_neighbor = false),
+        // The state machine implements its optional methods.
         |scenario| with_shape_change(scenario, |shape| shape.has_default_methods = false),
+        // No clients that make random API calls.
         |scenario| with_shape_change(scenario, |shape| shape.explorers = 0),
         |scenario| with_shape_change(scenario, |shape| shape.is_monitored = false),
+        // No program that shuts its client down under load.
         |scenario| with_shape_change(scenario, |shape| shape.has_embedder = false),
         |scenario| with_shape_change(scenario, |shape| shape.has_priorities = false),
         |scenario| with_shape_change(scenario, |shape| shape.backs_up = false),
+        // Certificates never expire.
         |scenario| with_shape_change(scenario, |shape| shape.certificate_seconds = 0),
         |scenario| with_shape_change(scenario, |shape| shape.suspends_access = false),
+        // No changes of permissions.
         |scenario| with_shape_change(scenario, |shape| shape.restricts = false),
+        // The default limits of the library.
         |scenario| {
             with_shape_change(scenario, |shape| {
                 shape.knobs.clear();
@@ -125,39 +140,46 @@ impl Shrink for Scenario {
 
     /// Checks that a smaller cluster can still survive the faults.
     fn is_within_budget(&self) -> bool {
-        let leaves_voters = |window: &Window| {
+        let removes_all_voters = |window: &Window| {
             let removed_count =
                 if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
-            to_u64(removed_count) < self.shape.initial_members()
+            to_u64(removed_count) >= self.shape.initial_members()
         };
-        if !self.faults.iter().all(leaves_voters) {
+        if self.faults.iter().any(removes_all_voters) {
             return false;
         }
-        let lasting_faults = self
-            .faults
-            .iter()
-            .filter(|window| window.ends > self.shape.faults_until && !window.fault.kind().is_graceful());
-        let mut faulty_nodes = damaged_nodes(&self.faults);
-        faulty_nodes.extend(lasting_faults.flat_map(|window| window.fault.victims()));
-        faulty_nodes.len() <= budget(&self.shape, voters_taken(&self.faults))
+        // A node is lost for good if its disk is damaged, or if its fault lasts beyond the phase with faults.
+        let mut lost_nodes = damaged_nodes(&self.faults);
+        for window in &self.faults {
+            let is_permanent = window.ends > self.shape.faults_until;
+            if is_permanent && !window.fault.kind().is_graceful() {
+                lost_nodes.extend(window.fault.victims());
+            }
+        }
+        let removed_voter_count = voters_taken(&self.faults);
+        let lost_nodes_max = budget(&self.shape, removed_voter_count);
+        lost_nodes.len() <= lost_nodes_max
     }
 }
 
-/// Returns the scenario with a simpler shape, unless it has that already.
+/// Returns the scenario with `change` applied to its shape, or `None` if that changes nothing.
 fn with_shape_change(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scenario> {
     let mut smaller = scenario.clone();
     change(&mut smaller.shape);
     (smaller != *scenario).then_some(smaller)
 }
 
+/// Returns the scenario without the node with the highest ID, and without the faults that involve that node.
 fn without_last_node(scenario: &Scenario) -> Option<Scenario> {
     if scenario.shape.nodes <= 1 {
         return None;
     }
+    let last_node_id = scenario.shape.nodes;
     let mut smaller = scenario.clone();
     smaller.shape.nodes -= 1;
+    // Both count joining nodes, which have the highest IDs.
     smaller.shape.newcomers = smaller.shape.newcomers.saturating_sub(1);
     smaller.shape.successors = smaller.shape.successors.saturating_sub(1);
-    smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.shape.nodes));
+    smaller.faults.retain(|window| !window.fault.nodes().contains(&last_node_id));
     Some(smaller)
 }

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use rivven_cluster::primitives::lock;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use crate::cluster::scenario::{Scenario, WorldKind};
 use crate::cluster::world::{Options, Report, run};
 use crate::kit::faults::{Effects, FaultKind};
 pub use crate::kit::search::each_seed;
-use crate::kit::search::processors;
+use crate::kit::search::{UNSHARDED, processors};
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const FULL_COVERAGE_SEEDS_MIN: u64 = 1500;
@@ -41,7 +41,7 @@ pub struct Order {
     /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
     #[serde(default)]
     pub only: BTreeSet<FaultKind>,
-    /// Whether a seed is skipped unless its state is in a database.
+    /// Whether to run only the seeds whose state machine keeps its state on disk.
     #[serde(default)]
     pub only_on_disk: bool,
     /// Invariants that are not checked.
@@ -54,13 +54,13 @@ pub struct Order {
 }
 
 impl Order {
-    /// Returns the configuration that runs the first seeds of a world on all CPUs, without any selection.
+    /// Returns the configuration that runs the first `seed_count` seeds on all CPUs, without any filter.
     pub fn new(world: WorldKind, seed_count: u64) -> Order {
         Order {
             world,
             from: 1,
             seeds: seed_count,
-            shard: (1, 1),
+            shard: UNSHARDED,
             jobs: processors(),
             nodes: None,
             without: BTreeSet::new(),
@@ -72,12 +72,12 @@ impl Order {
         }
     }
 
-    /// Checks whether the sweep runs a scenario, or skips it.
+    /// Returns `true` if a scenario passes the filters `only` and `only_on_disk`.
     fn selects(&self, scenario: &Scenario) -> bool {
         let has_required_fault = self.only.is_empty()
             || scenario.faults.iter().any(|window| self.only.contains(&window.fault.kind()));
-        let has_required_state = !self.only_on_disk || scenario.shape.on_disk.is_some();
-        has_required_fault && has_required_state
+        let has_required_storage = !self.only_on_disk || scenario.shape.on_disk.is_some();
+        has_required_fault && has_required_storage
     }
 }
 
@@ -88,7 +88,7 @@ pub struct Summary {
     pub seeds: u64,
     /// Simulated time of all runs.
     pub simulated: Duration,
-    /// Number of commands by outcome.
+    /// Number of client calls by outcome.
     pub counts: Counts,
     /// Number of faults that had an effect.
     pub effective_faults: u64,
@@ -98,13 +98,14 @@ pub struct Summary {
     pub restarts: u64,
     /// Number of events in the pure world.
     pub events: u64,
-    /// Number of runs with an event that Raft cannot survive, such as a disk that lost durable data.
+    /// Number of runs that were exempt from most checks, because of a fault that Raft cannot survive, such as a disk
+    /// that lost durable data.
     pub forgiven: u64,
     /// Number of runs in which the linearizability search reached its step limit.
     pub undecided: u64,
-    /// Effects of all faults.
+    /// How often each kind of fault had an effect.
     pub effects: Effects,
-    /// Coverage marks.
+    /// How often each coverage mark, which labels a rare branch, was reached.
     pub marks: Coverage,
     /// Pairs of features that were both exercised in one run.
     #[serde(default)]
@@ -114,7 +115,8 @@ pub struct Summary {
     pub tally: Tally,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
-    /// Whether the configuration has skipped some seeds or fixed the number of nodes. If so, the sweep does not check its coverage.
+    /// Whether the configuration filters the seeds or fixes the number of nodes. Such a sweep need not reach full
+    /// coverage.
     #[serde(default)]
     pub is_selection: bool,
     /// Invariants that were not checked.
@@ -191,7 +193,8 @@ impl Summary {
         idle_rules
     }
 
-    /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
+    /// Returns the pairs of features that no run exercised together. Only the pure world must cover all pairs, because
+    /// the other world runs too few seeds.
     pub fn missing_feature_pairs(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
         if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
     }
@@ -215,8 +218,8 @@ impl Summary {
 pub fn sweep(config: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !config.only.is_empty() || config.only_on_disk || config.nodes.is_some();
     let summary = Mutex::new(Summary { is_selection, ignored: config.ignored.clone(), ..Summary::default() });
-    let seeds = config.from..config.from.saturating_add(config.seeds);
-    each_seed(seeds, config.shard, config.jobs, |seed| {
+    let seed_range = config.from..config.from.saturating_add(config.seeds);
+    each_seed(seed_range, config.shard, config.jobs, |seed| {
         let scenario = Scenario::draw_sized(seed, config.world, config.nodes, &config.without);
         if !config.selects(&scenario) {
             // The sweep continues with the next seed.
@@ -226,9 +229,9 @@ pub fn sweep(config: &Order, on_run: impl Fn(&Scenario, &Report) -> bool + Sync)
         let options = Options { ignored: config.ignored.clone(), is_untraced, ..Options::default() };
         let report = run(&scenario, options);
         lock(&summary).add(&scenario, &report);
-        let stops_here = config.stops_at_violation && report.violation.is_some();
-        let should_continue = on_run(&scenario, &report);
-        should_continue && !stops_here
+        let must_stop = config.stops_at_violation && report.violation.is_some();
+        let caller_continues = on_run(&scenario, &report);
+        caller_continues && !must_stop
     });
-    summary.into_inner().unwrap_or_default()
+    summary.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
