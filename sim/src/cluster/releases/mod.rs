@@ -64,8 +64,8 @@ pub fn upgrade(seed: u64) -> Option<Scenario> {
 
 /// Returns `true` if a scenario with this kind of fault is skipped.
 ///
-/// These are `Decay` and the kinds declared after it, which need access to the running node or shut it down
-/// gracefully. The exception is `Strike`, a fault that is aimed at a state transition.
+/// These are `Decay` and the kinds declared after it, which need access to a running node or its files, or need to
+/// observe its graceful shutdown. The exception is `Strike`, a power loss or lost message at a targeted moment.
 fn is_unsupported(kind: FaultKind) -> bool {
     kind >= FaultKind::Decay && kind != FaultKind::Strike
 }

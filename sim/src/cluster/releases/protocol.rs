@@ -109,7 +109,7 @@ pub struct Turn {
     pub halted: Option<Halt>,
     /// Raft's soft state: role, term and leader.
     pub standing: Option<(Role, Term, Option<NodeId>)>,
-    /// Positions in the Raft log, such as the commit index.
+    /// Progress of the Raft log, such as the commit index.
     pub indexes: Option<Indexes>,
     pub membership: Option<Membership>,
     pub has_committed_in_its_term: bool,

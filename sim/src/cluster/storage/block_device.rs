@@ -3,8 +3,8 @@
 //! redb runs on it unchanged, as on a Linux file. Writes are visible immediately, stay in the
 //! [page cache](crate::cluster::storage::page_cache) until they are synced, and take [time](crate::cluster::storage::busy_disk).
 //!
-//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot. Its disk also has
-//! [named files](Device::files), which share its capacity, its faults and the moment at which a process ends.
+//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot. The same disk
+//! also holds a [folder](Device::files), which shares its capacity, its faults and its crashes.
 
 use core::fmt;
 use std::io;
@@ -29,14 +29,22 @@ use crate::kit::runtime::choice::below;
 /// A command to the device.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Writes these bytes at this offset.
-    Write(usize, Bytes),
+    /// Writes bytes.
+    Write {
+        /// Offset in bytes.
+        offset: usize,
+        /// The bytes to write.
+        data: Bytes,
+    },
     /// Sets the length in bytes.
     SetLength(usize),
     /// Makes all earlier writes durable.
     Sync,
-    /// Fails to make the earlier writes durable. The value says whether the page cache drops them as well.
-    FailedSync(bool),
+    /// Fails to make the earlier writes durable.
+    FailedSync {
+        /// Whether the page cache drops those writes as well.
+        drops_pages: bool,
+    },
 }
 
 /// The device of one node. It outlives the processes of the node; each new process attaches to it.
@@ -45,10 +53,10 @@ pub struct Device {
     disk: Arc<Mutex<BusyDisk<CachedFile>>>,
     /// Number of processes that had ended when this process attached. The handle is dead once another one has ended.
     ended_processes_at_attach: u64,
-    /// The directory on the same disk.
+    /// The folder on the same disk.
     folder: SimFolder,
-    /// For each pending command of the device, the number of pending changes of the files that came before it. This
-    /// orders the two kinds in one sequence.
+    /// For each pending command of the device, the number of pending changes of the folder that came before it. This
+    /// orders commands and changes in one sequence.
     file_changes_before_command: Arc<Mutex<Vec<usize>>>,
     reuse: Arc<Mutex<PageReuse>>,
 }
@@ -59,8 +67,8 @@ pub struct Device {
 /// pages. The device then counts such a write against a free page, and calls that page *remapped*. So a real disk under
 /// redb can fill earlier than this one.
 ///
-/// Within a commit, the engine can also overwrite a page that was remapped. Only the next [`Device::reclaim`] charges
-/// for it.
+/// Within a commit, the engine can also overwrite a page that was remapped. That page takes space again only at the
+/// next [`Device::reclaim`].
 #[derive(Default)]
 struct PageReuse {
     /// Bytes of the free pages that still take space.
@@ -86,23 +94,23 @@ impl DiskState for CachedFile {
 
     fn apply(&mut self, command: &Command) {
         match command {
-            Command::Write(offset, data) => self.write(*offset, data),
+            Command::Write { offset, data } => self.write(*offset, data),
             Command::SetLength(length) => self.set_length(*length),
             Command::Sync => self.sync(),
-            Command::FailedSync(drops_pages) => self.fail_sync(*drops_pages),
+            Command::FailedSync { drops_pages } => self.fail_sync(*drops_pages),
         }
     }
 
     fn apply_partially(&mut self, command: &Command, rng: &mut Stream) {
-        if let Command::Write(offset, data) = command {
+        if let Command::Write { offset, data } = command {
             self.write_partially(*offset, data, rng);
         }
     }
 
     fn sector_count(command: &Command) -> u64 {
         match command {
-            Command::Write(_, data) => to_u64(data.len().div_ceil(SECTOR_BYTES)),
-            Command::SetLength(_) | Command::Sync | Command::FailedSync(_) => 0,
+            Command::Write { data, .. } => to_u64(data.len().div_ceil(SECTOR_BYTES)),
+            Command::SetLength(_) | Command::Sync | Command::FailedSync { .. } => 0,
         }
     }
 
@@ -122,7 +130,7 @@ impl Device {
         Device { ended_processes_at_attach, folder: self.folder.attach(), ..self.clone() }
     }
 
-    /// Returns the directory on the same disk. Its methods are those of [`Folder`](rivven_cluster::driver::Folder).
+    /// Returns the folder on the same disk. Its methods are those of [`Folder`](rivven_cluster::driver::Folder).
     pub fn files(&self) -> SimFolder {
         self.folder.clone()
     }
@@ -148,23 +156,23 @@ impl Device {
 
     /// Returns the space that the device takes, without the pages that its engine can reuse.
     pub(crate) fn used_bytes(&self) -> u64 {
-        let allocated = self.allocated_bytes();
-        to_u64(allocated.saturating_sub(lock(&self.reuse).reusable_bytes))
+        let allocated_bytes = self.allocated_bytes();
+        to_u64(allocated_bytes.saturating_sub(lock(&self.reuse).reusable_bytes))
     }
 
-    /// Lets later writes reuse the space that the device takes beyond the `used_bytes` of the engine. Returns the
-    /// reusable bytes.
+    /// Marks all allocated space as reusable, except for the `engine_used_bytes`. Returns the reusable bytes.
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
-    pub(crate) fn reclaim(&self, used_bytes: u64) -> io::Result<u64> {
+    pub(crate) fn reclaim(&self, engine_used_bytes: u64) -> io::Result<u64> {
         let written_bytes = self.lock_disk()?.current().visible().allocated_bytes();
-        let engine_bytes = to_usize(used_bytes).min(written_bytes);
+        // A page that was never written takes no space, even if the engine counts it.
+        let used_bytes = to_usize(engine_used_bytes).min(written_bytes);
         let allocated_before = self.allocated_bytes();
-        let allocated = allocated_before.max(engine_bytes);
-        self.folder.allocate_for_device(allocated - allocated_before)?;
-        *lock(&self.reuse) =
-            PageReuse { reusable_bytes: allocated - engine_bytes, remapped_bytes: written_bytes - allocated };
-        Ok(to_u64(allocated - engine_bytes))
+        let allocated_after = allocated_before.max(used_bytes);
+        self.folder.allocate_for_device(allocated_after - allocated_before)?;
+        let reusable_bytes = allocated_after - used_bytes;
+        *lock(&self.reuse) = PageReuse { reusable_bytes, remapped_bytes: written_bytes - allocated_after };
+        Ok(to_u64(reusable_bytes))
     }
 
     /// Returns whether the engine must call [`reclaim`](Self::reclaim) after a commit, to keep the free space accurate.
@@ -177,7 +185,7 @@ impl Device {
         self.folder.set_device_bytes(self.allocated_bytes());
     }
 
-    /// Reports all commands as done. Unsynced writes can still be lost.
+    /// Completes all pending commands. A power loss can still drop unsynced writes.
     pub fn settle(&self) {
         lock(&self.disk).settle();
         lock(&self.file_changes_before_command).clear();
@@ -195,26 +203,31 @@ impl Device {
         self.folder.set_disk_faults(disk_faults);
     }
 
-    /// Ends the process at a random point of its recent commands. Returns what was lost.
+    /// Simulates a crash of the kind `cut`, after a random prefix of the pending commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
     pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
         let file_changes_before_command = core::mem::take(&mut *lock(&self.file_changes_before_command));
-        // The commands of the device and the changes of the files form one sequence, of which a prefix was carried out.
-        let done_count = below(rng, file_changes_before_command.len() + self.folder.pending() + 1);
-        // The position of a command in that sequence is the number of commands and file changes before it.
-        let device_command_positions =
-            file_changes_before_command.iter().enumerate().map(|(index, file_changes)| index + file_changes);
-        let device_done_count = device_command_positions.filter(|position| *position < done_count).count();
+        // The commands of the device and the changes of the folder form one sequence, of which a prefix was carried out.
+        let pending_count = file_changes_before_command.len() + self.folder.pending();
+        let done_count = below(rng, pending_count + 1);
+        let mut device_done_count = 0;
+        for (commands_before, file_changes_before) in file_changes_before_command.iter().enumerate() {
+            let position_in_sequence = commands_before + file_changes_before;
+            if position_in_sequence < done_count {
+                device_done_count += 1;
+            }
+        }
         let mut loss = lock(&self.disk).cut_after(device_done_count, cut, rng);
+        // The folder draws from a copy of the stream, so that its contents do not affect the later draws of the caller.
         loss += self.folder.cut_after(done_count - device_done_count, cut, &mut rng.clone());
         self.update_usage();
         loss
     }
 
-    /// Creates the store of `owner` if the device is empty.
+    /// Creates the store of `owner` if the device is empty. `place` names the store in error messages.
     ///
-    /// It is created on another device and then put in place in one step, as the production store does with its file.
+    /// The store is created on another device and then installed atomically, as the production store does with its file.
     ///
     /// # Errors
     ///
@@ -255,14 +268,14 @@ impl Device {
         if image.is_empty() {
             return 0;
         }
-        // Most of the file is empty. Bytes in use are hit more often than empty ones.
-        let used_offsets: Vec<usize> = (0..image.len()).filter(|offset| image[*offset] != 0).collect();
+        // Most of the file is zero, so three flips in four are aimed at the other bytes, if there are any.
+        let nonzero_offsets: Vec<usize> = (0..image.len()).filter(|offset| image[*offset] != 0).collect();
         let flip_count = rng.between(1, 9);
         for _ in 0..flip_count {
             let any_offset = below(rng, image.len());
-            let used_index = below(rng, used_offsets.len().max(1));
-            let offset = match used_offsets.get(used_index) {
-                Some(&offset) if rng.chance(3, 4) => offset,
+            let nonzero_offset = nonzero_offsets.get(below(rng, nonzero_offsets.len().max(1))).copied();
+            let offset = match nonzero_offset {
+                Some(offset) if rng.chance(3, 4) => offset,
                 _ => any_offset,
             };
             let bit_mask = 1 << rng.below(8);
@@ -286,7 +299,7 @@ impl Device {
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let Command::Write(offset, data) = &command {
+        if let Command::Write { offset, data } = &command {
             let hole_bytes = disk.current().visible().bytes_to_allocate(*offset..offset + data.len());
             let mut reuse = lock(&self.reuse);
             let remapped_bytes = hole_bytes.min(reuse.reusable_bytes);
@@ -303,12 +316,12 @@ impl Device {
     fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
         // The number of pages at which a write of this length can begin and still end inside the file.
-        let page_count = disk.current().visible().len().saturating_sub(length) / PAGE_BYTES;
-        if page_count == 0 {
+        let start_page_count = disk.current().visible().len().saturating_sub(length) / PAGE_BYTES;
+        if start_page_count == 0 {
             return offset;
         }
         let Some(shift_pages) = disk.disk_faults.misdirects_by.take() else { return offset };
-        let wrong_page = (offset / PAGE_BYTES + to_usize(shift_pages)) % page_count;
+        let wrong_page = (offset / PAGE_BYTES + to_usize(shift_pages)) % start_page_count;
         wrong_page * PAGE_BYTES
     }
 }
@@ -341,7 +354,7 @@ impl StorageBackend for Device {
         if disk.disk_faults.fails_next_sync {
             disk.disk_faults.fails_next_sync = false;
             let drops_pages = disk.disk_faults.drops_pages;
-            disk.push(Command::FailedSync(drops_pages));
+            disk.push(Command::FailedSync { drops_pages });
             return Err(io::Error::other("the sync failed"));
         }
         disk.push(Command::Sync);
@@ -350,7 +363,7 @@ impl StorageBackend for Device {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let offset = self.actual_offset(usize::try_from(offset).map_err(io::Error::other)?, data.len());
-        self.submit(Command::Write(offset, Bytes::copy_from_slice(data)))
+        self.submit(Command::Write { offset, data: Bytes::copy_from_slice(data) })
     }
 }
 

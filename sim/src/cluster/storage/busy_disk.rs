@@ -1,9 +1,9 @@
-//! A disk that takes time, and whose process may end before the disk is done.
+//! A disk with pending commands, whose process can crash before they complete.
 //!
-//! A store sends all commands for one batch at once. The disk reports them as done after the time that a real disk
-//! would take. If the process ends earlier, only the commands up to a random point were carried out, and a killed
-//! process may have finished a part of one write. What a power loss leaves of unsynced writes is decided by the
-//! [`DiskState`].
+//! A store sends all commands for one batch at once. They are *pending* until the simulator *settles* the disk, after
+//! the time that a real disk would take. If the process crashes earlier (a [`Cut`]), only the commands up to a random
+//! point were carried out, and a killed process may have finished a part of one write. The [`DiskState`] decides which
+//! unsynced writes survive a power loss.
 
 use rivven_cluster::rng::Stream;
 
@@ -20,23 +20,22 @@ pub trait DiskState: Clone + Default {
     fn apply_partially(&mut self, command: &Self::Command, rng: &mut Stream);
     /// Returns how many sectors a command writes.
     fn sector_count(command: &Self::Command) -> u64;
-    /// Drops cached data that the system takes for clean. This may happen after a process was killed.
+    /// Evicts the pages that the kernel considers clean. This may happen after a process was killed.
     fn evict(&mut self);
     /// Drops unsynced data in a power loss, as `cut` describes.
     fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss;
 }
 
-/// A disk, with the commands that it has not yet reported as done.
+/// A disk with its pending commands.
 pub struct BusyDisk<C: DiskState> {
     /// Number of processes that have ended. A process that has ended cannot reach the disk.
     pub ended_process_count: u64,
     /// Faults of the disk.
     pub disk_faults: DiskFaults,
-    /// Contents as a process sees them, with all its commands.
+    /// The state that a process sees: `settled` plus the pending commands.
     current: C,
-    /// Contents when the disk last reported that it was done.
+    /// The state after the last completed command.
     settled: C,
-    /// Commands since then.
     pending_commands: Vec<C::Command>,
 }
 
@@ -47,7 +46,7 @@ impl<C: DiskState> Default for BusyDisk<C> {
 }
 
 impl<C: DiskState> BusyDisk<C> {
-    /// Creates a disk with these contents and no pending commands.
+    /// Creates a disk with this state and no pending commands.
     pub fn new(state: C) -> BusyDisk<C> {
         let settled = state.clone();
         BusyDisk {
@@ -59,28 +58,28 @@ impl<C: DiskState> BusyDisk<C> {
         }
     }
 
-    /// Returns the contents as a process sees them.
+    /// Returns the state that a process sees, including the pending commands.
     pub fn current(&self) -> &C {
         &self.current
     }
 
-    /// Returns the contents as of the last time that the disk reported that it was done.
+    /// Returns the state without the pending commands.
     pub fn settled(&self) -> &C {
         &self.settled
     }
 
-    /// Carries out a command of a process.
+    /// Adds a pending command. Its effect is visible to the process at once.
     pub fn push(&mut self, command: C::Command) {
         self.current.apply(&command);
         self.pending_commands.push(command);
     }
 
-    /// Returns the commands since the disk last reported that it was done.
+    /// Returns the commands since the last [`settle`](Self::settle).
     pub fn pending_commands(&self) -> &[C::Command] {
         &self.pending_commands
     }
 
-    /// Reports all commands as done.
+    /// Completes all pending commands.
     pub fn settle(&mut self) {
         if !self.pending_commands.is_empty() {
             self.pending_commands.clear();
@@ -88,13 +87,13 @@ impl<C: DiskState> BusyDisk<C> {
         }
     }
 
-    /// Ends the process after the first `done_count` of the recent commands. Returns what was lost.
+    /// Simulates a crash of the kind `cut`, after the first `done_count` pending commands. Returns what was lost.
     pub fn cut_after(&mut self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
         self.ended_process_count += 1;
         let pending_commands = core::mem::take(&mut self.pending_commands);
         let (done_commands, unsent_commands) =
             pending_commands.split_at(done_count.min(pending_commands.len()));
-        for command in done_commands.iter() {
+        for command in done_commands {
             self.settled.apply(command);
         }
         let mut loss = Loss::default();
@@ -102,26 +101,27 @@ impl<C: DiskState> BusyDisk<C> {
             if let Some(command) = unsent_commands.first() {
                 self.settled.apply_partially(command, rng);
             }
+            // The kernel may or may not evict pages before the next process starts.
             if rng.chance(1, 2) {
                 self.settled.evict();
             }
         } else {
             loss = self.settled.lose_power(cut, rng);
         }
-        // The process waits for each sync, so the disk never received the rest.
+        // A real process blocks in each call, so the disk never received the commands after the crash point.
         loss.unsent_sectors = unsent_commands.iter().map(C::sector_count).sum::<u64>();
         self.current = self.settled.clone();
         loss
     }
 
-    /// Replaces the contents of the disk.
+    /// Replaces the state of the disk, and discards the pending commands.
     pub fn replace(&mut self, state: C) {
         self.pending_commands.clear();
         self.settled = state.clone();
         self.current = state;
     }
 
-    /// Changes the contents directly, unseen by any process.
+    /// Modifies both the settled and the current state, without a command that a crash could undo.
     pub fn modify(&mut self, mut modify: impl FnMut(&mut C)) {
         modify(&mut self.settled);
         modify(&mut self.current);
@@ -139,17 +139,18 @@ pub struct DiskFaults {
     pub is_full: bool,
     /// Reads fail.
     pub is_unreadable: bool,
-    /// Number of blocks by which the next write misses its place, modulo the size of the device.
+    /// If set, the next write is misdirected by this distance: in pages on a block device, and in sectors in a folder.
+    /// The offset wraps around at the end of the file.
     pub misdirects_by: Option<u64>,
 }
 
 impl DiskFaults {
-    /// Checks for a fault that the disk reports as an error.
+    /// Returns `true` if a fault is set that the disk reports as an error.
     pub(crate) fn causes_errors(self) -> bool {
         self.is_full || self.is_unreadable || self.fails_next_sync
     }
 
-    /// Combines the faults of both.
+    /// Returns the faults that are set in `self` or in `other`.
     #[must_use]
     pub fn or(self, other: DiskFaults) -> DiskFaults {
         DiskFaults {
@@ -169,14 +170,14 @@ pub struct Loss {
     pub unsent_sectors: u64,
     /// Number of sectors that were written and not synced.
     pub unsynced_sectors: u64,
-    /// Number of the `written` sectors that are lost.
+    /// Number of the unsynced sectors that were lost.
     pub lost_sectors: u64,
 }
 
 impl Loss {
-    /// Checks whether the loss has the effect that distinguishes this kind of crash.
+    /// Returns `true` if the loss has the effect that distinguishes this kind of crash.
     ///
-    /// Torn and reordered writes show only if some of the unsynced sectors are lost and others are not.
+    /// Torn and reordered writes are observable only if some of the unsynced sectors are lost and others are not.
     #[must_use]
     pub fn is_typical_of(self, cut: Cut) -> bool {
         match cut {
@@ -185,7 +186,7 @@ impl Loss {
         }
     }
 
-    /// Checks that anything was lost.
+    /// Returns `true` if any sector was lost or never sent.
     #[must_use]
     pub fn has_lost_data(self) -> bool {
         self.unsent_sectors + self.lost_sectors > 0
@@ -201,14 +202,14 @@ impl core::ops::AddAssign for Loss {
 }
 
 impl Fault {
-    /// Turns this fault on or off, if it is one of a disk. `seed` is that of the scenario.
+    /// Turns this fault on or off in `disk_faults`. Does nothing unless it is a disk fault.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are no faults of a disk")]
-    pub(crate) fn set_disk_fault(&self, disk_faults: &mut DiskFaults, is_on: bool, seed: u64) {
+    pub(crate) fn set_disk_fault(&self, disk_faults: &mut DiskFaults, is_on: bool, scenario_seed: u64) {
         match self {
             Fault::FailedSync { .. } => {
                 disk_faults.fails_next_sync = is_on;
-                // This depends on the file system, which is the same on all nodes. So the seed of the scenario decides.
-                disk_faults.drops_pages = seed.is_multiple_of(2);
+                // Dropping pages is a property of the file system, which is the same on all nodes of a scenario.
+                disk_faults.drops_pages = scenario_seed.is_multiple_of(2);
             }
             Fault::FullDisk { .. } => disk_faults.is_full = is_on,
             Fault::ReadErrors { .. } => disk_faults.is_unreadable = is_on,

@@ -28,7 +28,7 @@ impl Content {
         self.length
     }
 
-    /// Checks that there are no bytes.
+    /// Returns `true` if the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.length == 0
@@ -41,33 +41,40 @@ impl Content {
         if end > self.length {
             return false;
         }
-        for page_index in pages_of(&(offset..end)) {
-            let (in_page, in_buffer) = overlap(page_index, &(offset..end));
+        let range = offset..end;
+        for page_index in pages_of(&range) {
+            let Overlap { in_page, in_buffer } = overlap(page_index, &range);
             buffer[in_buffer].copy_from_slice(&self.pages[page_index][in_page]);
         }
         true
     }
 
-    /// Returns the bytes of the pages that were written. The others are holes, which take no space.
+    /// Returns the total size of the pages that were written. The others are holes, which take no space.
     pub(crate) fn allocated_bytes(&self) -> usize {
         self.pages.iter().filter(|page| !is_hole(page)).count() * PAGE_BYTES
     }
 
-    /// Returns the bytes that a write of this range would allocate.
+    /// Returns the total size of the pages in this byte range that are holes or lie beyond the end of the file.
     pub(crate) fn bytes_to_allocate(&self, range: Range<usize>) -> usize {
-        pages_of(&range).filter(|page_index| self.pages.get(*page_index).is_none_or(is_hole)).count()
-            * PAGE_BYTES
+        let is_unallocated = |page_index: &usize| self.pages.get(*page_index).is_none_or(is_hole);
+        pages_of(&range).filter(is_unallocated).count() * PAGE_BYTES
     }
 
-    /// Returns a copy of these bytes. The file must have them.
+    /// Returns a copy of a byte range, which must lie within the file.
     #[must_use]
     pub fn copy_range(&self, range: Range<usize>) -> Bytes {
         let mut bytes = BytesMut::zeroed(range.len());
-        assert!(self.read(range.start, &mut bytes), "the file ends at {}, not after {range:?}", self.length);
+        let is_within_file = self.read(range.start, &mut bytes);
+        assert!(is_within_file, "the file ends at {}, not after {range:?}", self.length);
         bytes.freeze()
     }
 
-    /// Writes bytes, and makes the file longer if it ends earlier.
+    /// Returns a copy of the whole file.
+    pub(super) fn to_bytes(&self) -> Bytes {
+        self.copy_range(0..self.length)
+    }
+
+    /// Writes bytes, and extends the file if they reach beyond its end.
     pub fn write(&mut self, offset: usize, bytes: &Bytes) {
         let range = offset..offset + bytes.len();
         if range.end > self.length {
@@ -75,12 +82,12 @@ impl Content {
         }
         let pages = Arc::make_mut(&mut self.pages);
         for page_index in pages_of(&range) {
-            let (in_page, in_bytes) = overlap(page_index, &range);
+            let Overlap { in_page, in_buffer } = overlap(page_index, &range);
             pages[page_index] = if in_page.len() == PAGE_BYTES {
-                bytes.slice(in_bytes)
+                bytes.slice(in_buffer)
             } else {
                 let mut new_page = BytesMut::from(&pages[page_index][..]);
-                new_page[in_page].copy_from_slice(&bytes[in_bytes]);
+                new_page[in_page].copy_from_slice(&bytes[in_buffer]);
                 new_page.freeze()
             };
         }
@@ -90,6 +97,7 @@ impl Content {
     pub fn set_length(&mut self, length: usize) {
         let pages = Arc::make_mut(&mut self.pages);
         pages.resize(length.div_ceil(PAGE_BYTES), Bytes::from_static(&ZEROS));
+        // After a truncation within a page, the rest of that page must be zero.
         let last_page_bytes = length % PAGE_BYTES;
         if length < self.length
             && last_page_bytes > 0
@@ -102,7 +110,7 @@ impl Content {
         self.length = length;
     }
 
-    /// Flips bits of a byte, if the file has it.
+    /// Flips the bits of `bit_mask` in one byte. Does nothing beyond the end of the file.
     pub fn flip(&mut self, offset: usize, bit_mask: u8) {
         if offset < self.length {
             self.write(offset, &Bytes::copy_from_slice(&[self[offset] ^ bit_mask]));
@@ -132,17 +140,28 @@ impl Index<usize> for Content {
     }
 }
 
-/// Returns the numbers of the pages that a range of bytes touches.
+/// Returns the indexes of the pages that a range of bytes touches.
 fn pages_of(range: &Range<usize>) -> Range<usize> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
 }
 
-/// Returns the part of a page that belongs to a range of the file: its offsets in the page, and in the range.
-fn overlap(page_index: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
+/// The bytes that a page has in common with a read or a write.
+struct Overlap {
+    /// Their offsets in the page.
+    in_page: Range<usize>,
+    /// Their offsets in the buffer of the read or write.
+    in_buffer: Range<usize>,
+}
+
+/// Returns the overlap of a page with a read or write of this byte range of the file.
+fn overlap(page_index: usize, range: &Range<usize>) -> Overlap {
     let page_start = page_index * PAGE_BYTES;
     let start = range.start.max(page_start);
     let end = range.end.min(page_start + PAGE_BYTES);
-    (start - page_start..end - page_start, start - range.start..end - range.start)
+    Overlap {
+        in_page: (start - page_start)..(end - page_start),
+        in_buffer: (start - range.start)..(end - range.start),
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use crate::kit::runtime::choice::below;
 /// Prefix of the file name of a segment. The number of the segment follows, in hexadecimal.
 const SEGMENT_PREFIX: &str = "log-";
 
-/// Error number of the system for data that a disk cannot read.
+/// The `errno` of a read from a bad sector.
 const EIO: i32 = 5;
 
 /// Number of bytes that [`SimFolder::corrupt`] inverts, which is more than a checksum corrects.
@@ -51,12 +51,12 @@ struct Space {
 }
 
 impl Space {
-    /// Returns the space that is left beside these files, or `None` if there is no limit.
+    /// Returns the space that neither the files nor the block device take, or `None` if there is no limit.
     fn free_bytes(&self, state: &FolderState) -> Option<usize> {
         self.capacity.map(|capacity| capacity.saturating_sub(state.used_bytes() + self.device_bytes))
     }
 
-    /// Checks that `extra_bytes` more bytes fit on the disk, and records it if they do not.
+    /// Fails, and sets `has_run_out`, unless `extra_bytes` fit on the disk.
     fn check_room_for(&mut self, state: &FolderState, extra_bytes: usize) -> io::Result<()> {
         if extra_bytes > 0 && self.free_bytes(state).is_some_and(|free| free < extra_bytes) {
             self.has_run_out = true;
@@ -72,7 +72,7 @@ type Names = SortedMap<String, u64>;
 /// The files of a folder, on the disk and in memory.
 #[derive(Clone, Debug, Default)]
 pub struct FolderState {
-    /// Whether the name of the folder itself is durable.
+    /// Whether the entry of the folder in its parent directory is durable.
     is_folder_durable: bool,
     /// Names as processes see them.
     visible_names: Arc<Names>,
@@ -84,7 +84,7 @@ pub struct FolderState {
     files: SortedMap<u64, CachedFile>,
     /// Highest ID of a file so far.
     last_file_id: u64,
-    /// The files that stay even without a name, once for each of their handles.
+    /// The files that open handles keep alive after an unlink. A file appears once for each such handle.
     pinned_file_ids: Vec<u64>,
     /// The bytes of the last write, which bit rot hits more often than others.
     last_write: Extent,
@@ -100,16 +100,23 @@ struct Extent {
 
 #[derive(Clone, Debug)]
 enum NameChange {
-    /// Gives a name to the new file with this ID.
-    Add(String, u64),
-    /// Gives the file with the first name the second one.
-    Rename(String, String),
-    /// Replaces the first prefix by the second one in all names that begin with it.
-    RenamePrefix(String, String),
+    Create {
+        name: String,
+        file_id: u64,
+    },
+    Rename {
+        from: String,
+        to: String,
+    },
+    /// Replaces the prefix `from` by `to` in all names that begin with it.
+    RenamePrefix {
+        from: String,
+        to: String,
+    },
     Remove(String),
 }
 
-/// A change that a process makes to a folder.
+/// A change that a process makes to a folder. The wrapper keeps the kinds of operations private.
 #[derive(Clone, Debug)]
 pub struct Change(Operation);
 
@@ -160,30 +167,27 @@ impl SimFolder {
         SimFolder { ended_processes_at_attach, ..self.clone() }
     }
 
-    /// Checks that the process of this handle has not ended.
+    /// Returns `true` until the process of this handle ends.
     pub fn is_attached(&self) -> bool {
         lock(&self.disk).ended_process_count == self.ended_processes_at_attach
     }
 
-    /// Reports all commands as done. Unsynced changes can still be lost.
+    /// Completes all pending changes. A power loss can still drop those that are not synced.
     pub fn settle(&self) {
         lock(&self.disk).settle();
     }
 
-    /// Returns the number of changes since the disk last reported that it was done.
+    /// Returns the number of pending changes: those since the last [`settle`](Self::settle).
     pub fn pending(&self) -> usize {
         lock(&self.disk).pending_commands().len()
     }
 
     /// Checks whether a [pending](Self::pending) change creates, renames or removes a file.
     pub fn has_pending_name_change(&self) -> bool {
-        lock(&self.disk)
-            .pending_commands()
-            .iter()
-            .any(|Change(operation)| matches!(operation, Operation::Name(_)))
+        lock(&self.disk).pending_commands().iter().any(|change| matches!(change, Change(Operation::Name(_))))
     }
 
-    /// Ends the process at a random point of its recent changes. Returns what was lost.
+    /// Simulates a crash of the kind `cut`, after a random prefix of the pending changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
     pub fn cut(&self, cut: Cut, rng: &mut Stream) -> Loss {
@@ -191,7 +195,7 @@ impl SimFolder {
         self.cut_after(done_count, cut, rng)
     }
 
-    /// Ends the process after the first `done_count` of its recent changes. Returns what was lost.
+    /// Simulates a crash of the kind `cut`, after the first `done_count` pending changes. Returns what was lost.
     pub fn cut_after(&self, done_count: usize, cut: Cut, rng: &mut Stream) -> Loss {
         lock(&self.disk).cut_after(done_count, cut, rng)
     }
@@ -256,29 +260,32 @@ impl SimFolder {
         let damage_count = rng.between(1, 5);
         for _ in 0..damage_count {
             let file_id = if hits_last_write {
-                Some(&last_write.file_id)
+                last_write.file_id
             } else {
-                file_ids.get(below(rng, file_ids.len().max(1)))
+                let file_index = below(rng, file_ids.len().max(1));
+                // An empty folder has nothing to damage.
+                let Some(&file_id) = file_ids.get(file_index) else { return 0 };
+                file_id
             };
-            let Some(file_id) = file_id else { return 0 };
-            let Some(content) = image.files.get(file_id) else { continue };
+            let Some(content) = image.files.get(&file_id) else { continue };
             if content.is_empty() {
                 continue;
             }
             // The used part of a file is hit more often than the empty rest.
             let last_nonzero_offset = (0..content.len()).rfind(|offset| content[*offset] != 0);
             let used_length = last_nonzero_offset.unwrap_or(0) + 1;
-            let hit_length = if rng.chance(3, 4) { used_length } else { content.len() };
+            let target_length = if rng.chance(3, 4) { used_length } else { content.len() };
             let offset = if hits_last_write {
                 last_write.offset + below(rng, last_write.length.max(1))
             } else {
-                below(rng, hit_length)
+                below(rng, target_length)
             };
-            // Rolls 0 to 7 name the bit that flips. With the other eight, the disk detects the damage.
-            let roll = rng.below(16);
+            // Half of the draws select one of the 8 bits of the byte. The other half make the sector unreadable.
+            let bit_index = rng.below(16);
+            let flips_bit = bit_index < 8;
             lock(&self.disk).modify(|state| {
-                let file = state.cached_file_mut(*file_id);
-                if roll < 8 { file.flip(offset, 1 << roll) } else { file.lose_sector(offset) }
+                let file = state.cached_file_mut(file_id);
+                if flips_bit { file.flip(offset, 1 << bit_index) } else { file.lose_sector(offset) }
             });
         }
         damage_count
@@ -293,8 +300,10 @@ impl SimFolder {
         let segments = image.names.iter().filter(|(name, _)| name.starts_with(SEGMENT_PREFIX));
         for (newer_segment_count, (name, file_id)) in segments.rev().enumerate() {
             let Some(content) = image.files.get(file_id) else { continue };
-            let bytes = content.copy_range(0..content.len());
-            if let Some(offset) = bytes.windows(payload.len().max(1)).rposition(|window| window == payload) {
+            let bytes = content.to_bytes();
+            // `windows` panics for a length of 0.
+            let newest_offset = bytes.windows(payload.len().max(1)).rposition(|window| window == payload);
+            if let Some(offset) = newest_offset {
                 return if newer_segment_count < spared_segment_count {
                     None
                 } else {
@@ -307,8 +316,8 @@ impl SimFolder {
 
     /// Inverts [`CORRUPTED_BYTES`] bytes of a file, if it exists.
     ///
-    /// If the name has passed to another file without a sync, this damages the file that durably has the name. That is
-    /// the one that [`content`](Self::content) reads.
+    /// After an unsynced rename, this damages the file that has the name durably, which is the file that
+    /// [`content`](Self::content) reads.
     pub(crate) fn corrupt(&self, name: &str, offset: usize) {
         lock(&self.disk).modify(|state| {
             if let Some(file_id) = state.durable_names.get(name).or(state.visible_names.get(name)).copied() {
@@ -331,12 +340,13 @@ impl SimFolder {
     /// Returns the durable content of a file.
     pub(crate) fn content(&self, name: &str) -> Option<Bytes> {
         let image = self.image();
-        image.files.get(image.names.get(name)?).map(|content| content.copy_range(0..content.len()))
+        let file_id = image.names.get(name)?;
+        image.files.get(file_id).map(Content::to_bytes)
     }
 
     /// Replaces the prefix `from` of all names by `to`, in one atomic change.
     pub(crate) fn rename_prefix(&self, from: &str, to: &str) -> io::Result<()> {
-        self.submit(Operation::Name(NameChange::RenamePrefix(from.to_owned(), to.to_owned())))
+        self.submit(Operation::Name(NameChange::RenamePrefix { from: from.to_owned(), to: to.to_owned() }))
     }
 
     /// Checks whether a file exists.
@@ -344,7 +354,7 @@ impl SimFolder {
         lock(&self.disk).current().visible_names.contains_key(name)
     }
 
-    /// Lets the files grow by only `free_bytes` bytes from now on. `None` lifts the limit. Deleting a file frees space.
+    /// Lets the files grow by only `free_bytes` from now on. `None` lifts the limit. Deleting a file frees space.
     pub(crate) fn limit_free_space(&self, free_bytes: Option<u64>) {
         let free_bytes = free_bytes.and_then(|free_bytes| usize::try_from(free_bytes).ok());
         lock(&self.space).capacity =
@@ -359,7 +369,7 @@ impl SimFolder {
         result
     }
 
-    /// Returns the number of the segment that a log writes to.
+    /// Returns the number of the newest log segment, which receives the writes.
     pub(crate) fn current_segment(&self) -> Option<u64> {
         let segment_number = |name: &String| u64::from_str_radix(name.strip_prefix(SEGMENT_PREFIX)?, 16).ok();
         lock(&self.disk).current().visible_names.keys().rev().find_map(segment_number)
@@ -387,6 +397,7 @@ impl SimFolder {
         lock(&self.space).has_run_out
     }
 
+    /// Resets [`has_run_out_of_space`](Self::has_run_out_of_space).
     pub(crate) fn clear_out_of_space(&self) {
         lock(&self.space).has_run_out = false;
     }
@@ -421,22 +432,22 @@ impl SimFolder {
             lock(&self.space).check_room_for(disk.current(), extra_bytes)?;
         }
         if let Operation::Write { file_id, offset, .. } = &mut operation
-            && let Some(sectors) = disk.disk_faults.misdirects_by
+            && let Some(shift_sectors) = disk.disk_faults.misdirects_by
         {
-            let length = disk.current().length(*file_id);
-            let shift = to_usize(sectors) * SECTOR_BYTES;
-            // The offset wraps around at the end of the file. In an empty file it is 0.
-            *offset = (*offset + shift).checked_rem(length).unwrap_or_default();
+            let file_length = disk.current().length(*file_id);
+            let shifted_offset = *offset + to_usize(shift_sectors) * SECTOR_BYTES;
+            // The offset wraps around at the end of the file.
+            *offset = if file_length == 0 { 0 } else { shifted_offset % file_length };
             disk.disk_faults.misdirects_by = None;
         }
         disk.push(Change(operation));
         Ok(())
     }
 
-    /// Carries out `on_success`. If a fault fails the sync, carries out what `on_failure` returns instead.
+    /// Passes `sync` to the disk. If a fault fails it, passes the operation that `on_failure` returns instead, if any.
     fn sync_or_fail(
         &self,
-        on_success: Operation,
+        sync: Operation,
         on_failure: impl FnOnce(DiskFaults) -> Option<Operation>,
     ) -> io::Result<()> {
         let mut disk = self.lock_disk()?;
@@ -447,16 +458,21 @@ impl SimFolder {
             }
             return Err(io::Error::other("the sync failed"));
         }
-        disk.push(Change(on_success));
+        disk.push(Change(sync));
         Ok(())
     }
 }
 
 impl Image {
-    /// Returns all files with their names.
+    /// Returns the name and the contents of each file.
     pub(crate) fn to_files(&self) -> Vec<(String, Vec<u8>)> {
-        let files = self.names.iter().filter_map(|(name, file)| Some((name.clone(), self.files.get(file)?)));
-        files.map(|(name, file)| (name, file.copy_range(0..file.len()).into())).collect()
+        let mut files = Vec::new();
+        for (name, file_id) in &self.names {
+            if let Some(content) = self.files.get(file_id) {
+                files.push((name.clone(), content.to_bytes().into()));
+            }
+        }
+        files
     }
 
     /// Creates an image of these files.
@@ -469,7 +485,7 @@ impl Image {
         image
     }
 
-    /// Checks that there are no files.
+    /// Returns `true` if there are no files.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
@@ -479,6 +495,7 @@ impl FolderState {
     fn from_image(image: Image) -> FolderState {
         let Image { names, files } = image;
         FolderState {
+            // An empty image stands for a folder that does not exist yet.
             is_folder_durable: !names.is_empty(),
             visible_names: Arc::new(names.clone()),
             durable_names: Arc::new(names),
@@ -494,18 +511,21 @@ impl FolderState {
     }
 
     fn image(&self) -> Image {
-        let named_files = self
-            .durable_names
-            .values()
-            .filter_map(|file_id| Some((*file_id, self.files.get(file_id)?.durable().clone())));
-        Image { names: Names::clone(&self.durable_names), files: named_files.collect() }
+        let mut files = SortedMap::new();
+        for file_id in self.durable_names.values() {
+            if let Some(file) = self.files.get(file_id) {
+                files.insert(*file_id, file.durable().clone());
+            }
+        }
+        Image { names: Names::clone(&self.durable_names), files }
     }
 
+    /// Returns the visible length of a file, or 0 if it no longer exists.
     fn length(&self, file_id: u64) -> usize {
         self.files.get(&file_id).map_or(0, |file| file.visible().len())
     }
 
-    /// Returns the length of all files that have a name.
+    /// Returns the total length of all files that have a name.
     fn used_bytes(&self) -> usize {
         self.visible_names.values().map(|file_id| self.length(*file_id)).sum()
     }
@@ -518,20 +538,26 @@ impl FolderState {
 fn apply_name_change(names: &mut Arc<Names>, change: &NameChange) {
     let names = Arc::make_mut(names);
     match change {
-        NameChange::Add(name, file_id) => _ = names.insert(name.clone(), *file_id),
-        NameChange::Rename(from, to) => {
+        NameChange::Create { name, file_id } => {
+            names.insert(name.clone(), *file_id);
+        }
+        NameChange::Rename { from, to } => {
             if let Some(file_id) = names.remove(from) {
                 names.insert(to.clone(), file_id);
             }
         }
-        NameChange::RenamePrefix(from, to) => {
-            for name in Vec::from_iter(names.keys().filter(|name| name.starts_with(from)).cloned()) {
+        NameChange::RenamePrefix { from, to } => {
+            let old_names: Vec<String> =
+                names.keys().filter(|name| name.starts_with(from)).cloned().collect();
+            for name in old_names {
                 if let Some(file_id) = names.remove(&name) {
                     names.insert(name.replacen(from, to, 1), file_id);
                 }
             }
         }
-        NameChange::Remove(name) => _ = names.remove(name),
+        NameChange::Remove(name) => {
+            names.remove(name);
+        }
     }
 }
 
@@ -541,7 +567,7 @@ impl DiskState for FolderState {
     fn apply(&mut self, Change(operation): &Change) {
         match operation {
             Operation::Name(change) => {
-                if let NameChange::Add(_, file_id) = change {
+                if let NameChange::Create { file_id, .. } = change {
                     self.last_file_id = *file_id;
                     self.files.insert(*file_id, CachedFile::default());
                 }
@@ -594,14 +620,15 @@ impl DiskState for FolderState {
     }
 
     fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
-        let keeps_unsynced_folder = rng.chance(1, 2);
-        let loses_folder = !self.is_folder_durable && (cut == Cut::Lost || !keeps_unsynced_folder);
+        // `Cut::Lost` drops everything that is not synced. Under the other kinds of power loss, some of it survives.
+        let may_lose_folder = !rng.chance(1, 2) || cut == Cut::Lost;
+        let loses_folder = !self.is_folder_durable && may_lose_folder;
         if loses_folder {
             *self = FolderState { last_file_id: self.last_file_id, ..FolderState::default() };
             return Loss::default();
         }
         let kept_count = if cut == Cut::Lost { 0 } else { below(rng, self.unsynced_name_changes.len() + 1) };
-        for change in self.unsynced_name_changes[..kept_count].iter() {
+        for change in &self.unsynced_name_changes[..kept_count] {
             apply_name_change(&mut self.durable_names, change);
         }
         self.unsynced_name_changes.clear();
@@ -631,12 +658,12 @@ impl Folder for SimFolder {
 
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let file_id = self.lock_disk()?.current().last_file_id + 1;
-        self.submit(Operation::Name(NameChange::Add(name.to_owned(), file_id)))?;
+        self.submit(Operation::Name(NameChange::Create { name: name.to_owned(), file_id }))?;
         Ok(SimFile { folder: self.clone(), file_id, is_pinned: false })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.submit(Operation::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
+        self.submit(Operation::Name(NameChange::Rename { from: from.to_owned(), to: to.to_owned() }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -644,7 +671,7 @@ impl Folder for SimFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // A failure changes nothing: the unsynced names are still in the journal, so a later sync can succeed.
+        // A failure changes nothing: the file system keeps the unsynced names, so a later sync can succeed.
         self.sync_or_fail(Operation::SyncNames, |_| None)
     }
 
@@ -654,6 +681,7 @@ impl Folder for SimFolder {
 
     fn free_bytes(&self) -> Option<u64> {
         let disk = lock(&self.disk);
+        // A disk without a limit reports the largest value, because `None` would mean that the space is unknown.
         Some(lock(&self.space).free_bytes(disk.current()).map_or(u64::MAX, to_u64))
     }
 
@@ -709,6 +737,7 @@ impl FileBytes for SimFile {
         let disk = self.folder.lock_readable_disk()?;
         let start = to_usize(offset);
         let Some(file) = disk.current().files.get(&self.file_id) else {
+            // The file was unlinked and has lost its content, so it reads as empty.
             return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         };
         if !file.is_readable(start, buffer.len()) {

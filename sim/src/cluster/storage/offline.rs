@@ -4,7 +4,7 @@
 
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_with_database};
 use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
-use rivven_cluster::node::{Durable, Holdings};
+use rivven_cluster::node::{Durable, Holdings, StartError};
 use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{StateMachine, Stored};
@@ -13,19 +13,30 @@ use rivven_cluster::time::WallSeconds;
 use crate::cluster::storage::block_device::Cut;
 use crate::cluster::storage::folder::SimFolder;
 
-/// What the last remaining node held before a recovery or restore.
+/// Number of damaged copies of a backup that are tried before a restore.
+const DAMAGED_COPY_COUNT: usize = 4;
+
+/// Size of the segments into which a damaged copy is restored.
+const SEGMENT_BYTES: u64 = 32 * 1024;
+
+/// Checksum salt of those segments. Any value will do.
+const SEGMENT_SALT: u64 = 0;
+
+const BACKUP_FILE_NAME: &str = "backup";
+
+/// The state of the last remaining node (the survivor) before a recovery or restore.
 #[derive(Clone, Debug)]
 pub struct SurvivorState {
-    /// Its durable state at that time.
+    /// The state that its store had persisted.
     pub durable: Durable,
-    /// What it holds of the partitions, as reported to the operator.
+    /// Which partitions it has completely, in part or not at all, as reported to the operator.
     pub holdings: Holdings,
 }
 
 /// A backup, with the durable state that it was made from.
 #[derive(Clone, Debug)]
 pub struct OfflineBackup {
-    /// The durable state at that time.
+    /// The state that the store had persisted at the time of the backup.
     pub durable: Durable,
     /// Bytes of the backup file.
     pub file: Vec<u8>,
@@ -42,30 +53,21 @@ pub fn recover(
     wall_clock: WallSeconds,
 ) -> Result<SurvivorState, BackupError> {
     let durable = storage.recover()?;
+    // `survive_at` prepares the write that forces a cluster of one node.
     let recovery = durable.survive_at(owner.node, wall_clock)?;
     storage.write(&recovery.batch)?;
-    let holdings = recovery.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
+    let holdings = recovery.holdings(owner.node).map_err(StartError::from)?;
     Ok(SurvivorState { durable, holdings })
 }
 
-/// Number of damaged copies of a backup that are tried before a restore.
-const DAMAGED_COPY_COUNT: usize = 4;
-
-/// Size of the segments into which a damaged copy is restored.
-const SEGMENT_BYTES: u64 = 32 * 1024;
-
-/// Name of the backup file.
-const BACKUP_FILE_NAME: &str = "backup";
-
-/// Returns a power loss that drops everything unsynced.
+/// Returns the random stream for the power loss that follows each command of an operator.
 ///
-/// It hits as soon as a command of the operator has ended, because all results of the command must be durable by
-/// then.
-pub fn power_loss() -> (Cut, Stream) {
-    (Cut::Lost, Seed::new(0).stream("power", 0))
+/// That power loss ([`Cut::Lost`]) drops everything unsynced, because all results of the command must be durable.
+pub fn power_loss_rng() -> Stream {
+    Seed::new(0).stream("power", 0)
 }
 
-/// Backs up a node.
+/// Backs up a node, and reads the backup file back after a power loss. `durable` is passed through to the result.
 ///
 /// # Errors
 ///
@@ -79,12 +81,11 @@ pub fn back_up(
     let folder = SimFolder::default();
     back_up_with_database(storage, machine, owner, &folder.attach(), BACKUP_FILE_NAME)?;
     folder.settle();
-    let (cut, mut rng) = power_loss();
-    folder.cut(cut, &mut rng);
-    let backup_file = folder.attach().open(BACKUP_FILE_NAME)?;
-    let mut file = vec![0; to_usize(backup_file.length()?)];
-    backup_file.read(0, &mut file)?;
-    Ok(OfflineBackup { durable, file })
+    folder.cut(Cut::Lost, &mut power_loss_rng());
+    let file = folder.attach().open(BACKUP_FILE_NAME)?;
+    let mut bytes = vec![0; to_usize(file.length()?)];
+    file.read(0, &mut bytes)?;
+    Ok(OfflineBackup { durable, file: bytes })
 }
 
 /// Opens and checks a backup, and passes it to `write_to_disk`, which restores it to a disk.
@@ -104,8 +105,8 @@ pub fn restore(
     if let Some(database) = database {
         backup = backup.with_database(database);
     }
-    let holdings = backup.survivor()?.holdings(owner.node);
-    let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
+    let recovery = backup.survivor()?;
+    let holdings = recovery.holdings(owner.node).map_err(StartError::from)?;
     write_to_disk(backup)?;
     Ok(SurvivorState { durable: offline_backup.durable.clone(), holdings })
 }
@@ -116,23 +117,27 @@ fn assert_damaged_copies_are_rejected(
     offline_backup: &OfflineBackup,
     wall_clock: WallSeconds,
 ) {
-    let mut rng = Seed::new(wall_clock.0.into()).stream("damaged backups", 0);
+    let WallSeconds(seconds) = wall_clock;
+    let mut rng = Seed::new(seconds.into()).stream("damaged backups", 0);
     for _ in 0..DAMAGED_COPY_COUNT {
-        let mut file = offline_backup.file.clone();
-        let offset = rng.below(to_u64(file.len()));
-        file[to_usize(offset)] ^= 1 << rng.below(8);
-        let salt = 0;
-        let open = |folder| SegmentStorage::open_sized(folder, owner, salt, SEGMENT_BYTES);
-        let restore = || {
-            let damaged = Backup::open(&file[..], owner)?;
-            if damaged.check_database().is_err() {
-                // A restore would need a database, so the checksums alone must reject the file.
-                return damaged.verify();
-            }
-            damaged.at(wall_clock).restore_to(&SimFolder::default().attach(), open)?;
-            Ok(())
-        };
-        let restored = restore();
-        assert!(restored.is_err(), "a backup with a flipped bit in byte {offset} is restored");
+        let mut bytes = offline_backup.file.clone();
+        let offset = rng.below(to_u64(bytes.len()));
+        let bit_mask = 1 << rng.below(8);
+        bytes[to_usize(offset)] ^= bit_mask;
+        let result = try_restore(&bytes, owner, wall_clock);
+        assert!(result.is_err(), "a backup with a flipped bit in byte {offset} is restored");
     }
+}
+
+/// Restores a backup file to a scratch disk.
+fn try_restore(bytes: &[u8], owner: &Owner, wall_clock: WallSeconds) -> Result<(), BackupError> {
+    let backup = Backup::open(bytes, owner)?;
+    let needs_database = backup.check_database().is_err();
+    if needs_database {
+        // Without a database, a restore would fail in any case. So only verify the checksums.
+        return backup.verify();
+    }
+    let open_store = |folder| SegmentStorage::open_sized(folder, owner, SEGMENT_SALT, SEGMENT_BYTES);
+    backup.at(wall_clock).restore_to(&SimFolder::default().attach(), open_store)?;
+    Ok(())
 }

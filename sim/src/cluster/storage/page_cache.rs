@@ -3,12 +3,13 @@
 //! When a process ends, its writes stay in memory, and the next process sees them. Only a power loss drops unsynced
 //! writes.
 //!
-//! After a failed sync, the system takes the pages for clean: the next sync succeeds without writing them. What
-//! processes see then depends on the file system. Some drop the pages at once, others keep them until they need the
-//! memory (Rebello et al., "Can applications recover from fsync failures?", USENIX ATC 2020). A new write to such a
+//! After a failed sync, the kernel marks the pages clean, so the next sync succeeds without writing them. Such pages
+//! are called *stale* here. Some file systems drop them at once, and others keep them visible until they need the
+//! memory (Rebello et al., "Can applications recover from fsync failures?", USENIX ATC 2020). A new write to a stale
 //! page makes the whole page dirty again.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use rivven_cluster::rng::Stream;
@@ -28,17 +29,15 @@ pub struct CachedFile {
     durable: Content,
     /// Changes since the last sync, in order.
     dirty_changes: Vec<Change>,
-    /// Pages that the system takes for clean although their sync has failed.
+    /// Indexes of the pages that are marked clean although their sync has failed.
     stale_pages: BTreeSet<usize>,
-    /// Sectors that the disk cannot read any more.
+    /// Indexes of the sectors that the disk cannot read any more.
     bad_sectors: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Change {
-    /// Writes these bytes at this offset.
-    Write(usize, Bytes),
-    /// Sets the length of the file.
+    Write { offset: usize, bytes: Bytes },
     SetLength(usize),
 }
 
@@ -65,37 +64,42 @@ impl CachedFile {
 
     /// Checks whether the disk can read these bytes.
     pub fn is_readable(&self, offset: usize, length: usize) -> bool {
-        let sectors = offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES);
+        let sectors = blocks_of(offset..offset + length, SECTOR_BYTES);
         self.bad_sectors.range(sectors).next().is_none()
     }
 
     /// Writes bytes to the cached file.
     pub fn write(&mut self, offset: usize, bytes: &Bytes) {
+        let written_range = offset..offset + bytes.len();
         // A disk replaces a bad sector when it is written.
-        let sectors = offset / SECTOR_BYTES..(offset + bytes.len()).div_ceil(SECTOR_BYTES);
-        self.bad_sectors.retain(|sector| !sectors.contains(sector));
+        let written_sectors = blocks_of(written_range.clone(), SECTOR_BYTES);
+        self.bad_sectors.retain(|sector| !written_sectors.contains(sector));
         self.visible.write(offset, bytes);
-        let mut dirty_start = offset;
-        let mut dirty_end = offset + bytes.len();
-        // A write to a stale page makes the whole page dirty again.
-        let pages = dirty_start / PAGE_BYTES..dirty_end.div_ceil(PAGE_BYTES);
-        for page in pages {
+        // A write to a stale page makes the whole page dirty again, up to the end of the file.
+        let mut dirty_range = written_range.clone();
+        for page in blocks_of(written_range.clone(), PAGE_BYTES) {
             let was_stale = self.stale_pages.remove(&page);
             if was_stale {
-                dirty_start = dirty_start.min(page * PAGE_BYTES);
-                dirty_end = dirty_end.max((page + 1) * PAGE_BYTES).min(self.visible.len());
+                let page_start = page * PAGE_BYTES;
+                dirty_range.start = dirty_range.start.min(page_start);
+                dirty_range.end = dirty_range.end.max(page_start + PAGE_BYTES).min(self.visible.len());
             }
         }
-        let covers_stale_pages = (dirty_start, dirty_end) != (offset, offset + bytes.len());
-        let dirty_bytes =
-            if covers_stale_pages { self.visible.copy_range(dirty_start..dirty_end) } else { bytes.clone() };
-        self.dirty_changes.push(Change::Write(dirty_start, dirty_bytes));
+        let dirty_bytes = if dirty_range == written_range {
+            bytes.clone()
+        } else {
+            self.visible.copy_range(dirty_range.clone())
+        };
+        self.dirty_changes.push(Change::Write { offset: dirty_range.start, bytes: dirty_bytes });
     }
 
-    /// Writes only some of the pages, because the process is killed during the write.
+    /// Writes only a random number of the first pages, because the process is killed during the write.
     pub fn write_partially(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
-        let page_count = below(rng, bytes.len().div_ceil(PAGE_BYTES) + 1);
-        let copied_end = (offset / PAGE_BYTES + page_count) * PAGE_BYTES;
+        let page_count = bytes.len().div_ceil(PAGE_BYTES);
+        let copied_page_count = below(rng, page_count + 1);
+        // The kernel copies page by page, so the write stops at a page boundary of the file.
+        let first_page = offset / PAGE_BYTES;
+        let copied_end = (first_page + copied_page_count) * PAGE_BYTES;
         let copied_bytes = copied_end.saturating_sub(offset).min(bytes.len());
         if copied_bytes > 0 {
             self.write(offset, &bytes.slice(..copied_bytes));
@@ -115,13 +119,13 @@ impl CachedFile {
             self.durable = self.visible.clone();
         } else {
             // The stale pages are visible, but no sync writes them.
-            for change in dirty_changes.iter() {
+            for change in &dirty_changes {
                 apply_change(&mut self.durable, change);
             }
         }
     }
 
-    /// Fails to write the changes to the disk. The next sync will not report it.
+    /// Simulates a failed sync: the changes never reach the disk, although the next sync succeeds.
     ///
     /// If `drops_pages`, processes no longer see the changes either. That depends on the file system.
     pub fn fail_sync(&mut self, drops_pages: bool) {
@@ -132,15 +136,19 @@ impl CachedFile {
             return;
         }
         for change in lost_changes {
-            let (begin, end) = match change {
-                Change::Write(offset, bytes) => (offset, offset + bytes.len()),
-                Change::SetLength(length) => (self.durable.len().min(length), self.durable.len().max(length)),
+            let changed_range = match change {
+                Change::Write { offset, bytes } => offset..offset + bytes.len(),
+                Change::SetLength(new_length) => {
+                    // The bytes between the old and the new end, whether the file has grown or shrunk.
+                    let old_length = self.durable.len();
+                    old_length.min(new_length)..old_length.max(new_length)
+                }
             };
-            self.stale_pages.extend(begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
+            self.stale_pages.extend(blocks_of(changed_range, PAGE_BYTES));
         }
     }
 
-    /// Frees memory: pages that are taken for clean are read from the disk again.
+    /// Evicts the clean pages from the cache, so that stale pages revert to their contents on the disk.
     pub fn evict(&mut self) {
         if self.stale_pages.is_empty() {
             return;
@@ -152,12 +160,12 @@ impl CachedFile {
         self.stale_pages.clear();
     }
 
-    /// Drops unsynced changes in a power loss, as far as `cut` demands.
+    /// Simulates a power loss. The kind of crash, `cut`, decides which unsynced changes survive.
     pub fn lose_power(&mut self, cut: Cut, rng: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty_changes) {
             let change_survives = rng.chance(1, 2);
-            let Change::Write(offset, bytes) = &change else {
+            let Change::Write { offset, bytes } = &change else {
                 // A change of the length survives whole or not at all.
                 if cut != Cut::Lost && change_survives {
                     apply_change(&mut self.durable, &change);
@@ -165,15 +173,16 @@ impl CachedFile {
                 continue;
             };
             for sector_start in (0..bytes.len()).step_by(SECTOR_BYTES) {
-                let sector = bytes.slice(sector_start..bytes.len().min(sector_start + SECTOR_BYTES));
+                let sector_end = (sector_start + SECTOR_BYTES).min(bytes.len());
+                let sector = bytes.slice(sector_start..sector_end);
                 loss.unsynced_sectors += 1;
-                let survives = match cut {
+                let sector_survives = match cut {
                     Cut::Killed => true,
                     Cut::Lost => false,
                     Cut::Reordered => change_survives,
                     Cut::Torn => rng.chance(1, 2),
                 };
-                if survives {
+                if sector_survives {
                     self.durable.write(offset + sector_start, &sector);
                 } else {
                     loss.lost_sectors += 1;
@@ -192,9 +201,14 @@ impl CachedFile {
     }
 }
 
+/// Returns the indexes of the blocks (sectors or pages) of size `block_bytes` that a byte range touches.
+fn blocks_of(byte_range: Range<usize>, block_bytes: usize) -> Range<usize> {
+    (byte_range.start / block_bytes)..byte_range.end.div_ceil(block_bytes)
+}
+
 fn apply_change(content: &mut Content, change: &Change) {
     match change {
-        Change::Write(offset, dirty_bytes) => content.write(*offset, dirty_bytes),
+        Change::Write { offset, bytes } => content.write(*offset, bytes),
         Change::SetLength(length) => content.set_length(*length),
     }
 }

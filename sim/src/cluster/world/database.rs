@@ -11,7 +11,7 @@ use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::databases::Contents;
 use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
-use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss};
+use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_rng};
 
 /// Returns whether the last release of an application keeps its state on disk.
 pub(super) fn is_on_disk(app: &impl Application) -> bool {
@@ -97,8 +97,7 @@ impl NodeDisk {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
         let result = command(self, &mut machine);
         self.database.settle();
-        let (cut, mut rng) = power_loss();
-        self.database.cut(cut, &mut rng);
+        self.database.cut(Cut::Lost, &mut power_loss_rng());
         match result {
             // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))

@@ -93,8 +93,7 @@ impl StoredDisk {
     /// `result` through.
     pub(super) fn cut_power_after_command<T>(&self, result: T) -> T {
         self.medium.settle();
-        let (cut, mut rng) = offline::power_loss();
-        self.medium.cut(cut, &mut rng);
+        self.medium.cut(Cut::Lost, &mut offline::power_loss_rng());
         result
     }
 

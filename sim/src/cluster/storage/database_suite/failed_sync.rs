@@ -5,17 +5,20 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::medium::Medium;
 use super::rig::{
-    Contents, DatabaseRig, SYNC, apply_transaction, committed_contents, create_database, last_commit,
-    reference_history, try_commit,
+    Contents, DatabaseRig, NO_FAULT, SYNC, apply_transaction, committed_contents, create_database,
+    last_commit, reference_history, try_commit,
 };
 use crate::cluster::storage::block_device::{Cut, DiskFaults};
 use crate::kit::runtime::choice::pick;
 
-/// Number of databases in a test, and of the processes that open each one.
+/// Number of databases in a test.
 const DATABASE_COUNT: u64 = 40;
+/// Number of processes that open each database, one after the other.
 const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
+/// The ways in which a process crashes. A kill is the most likely one, because it leaves the page cache intact.
+const CRASH_KINDS: [Cut; 5] = [Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered];
 const EVICTION_ADVICE: &str =
     "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";
 
@@ -27,7 +30,8 @@ const EVICTION_ADVICE: &str =
 ///
 /// Panics if the database violates this.
 pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
-    if R::Medium::default().device().is_none() {
+    let can_fail_syncs = R::Medium::default().device().is_some();
+    if !can_fail_syncs {
         return;
     }
     let history = reference_history::<R>(seed, PROCESS_COUNT * COMMITS_MAX);
@@ -39,20 +43,24 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
         for _ in 0..PROCESS_COUNT {
             run.medium.settle();
             let mut database = run.run_process(&mut rng);
-            // A node that halts closes its database, unless it is killed first.
-            if rng.chance(1, 2) {
+            let closes_before_crash = rng.chance(1, 2);
+            if closes_before_crash {
                 drop(database.take());
             }
-            if rng.chance(1, 2) {
+            let completes_pending_writes = rng.chance(1, 2);
+            if completes_pending_writes {
                 run.medium.settle();
             }
-            let cut = *pick(&mut rng, &[Cut::Killed, Cut::Killed, Cut::Killed, Cut::Lost, Cut::Reordered]);
-            run.medium.cut(cut, &mut rng);
+            let crash_kind = *pick(&mut rng, &CRASH_KINDS);
+            run.medium.cut(crash_kind, &mut rng);
+            // The database is dropped after the crash, so that its destructor cannot write.
             drop(database);
         }
+        // A final power loss drops everything that is only in the page cache.
         run.medium.cut(Cut::Lost, &mut rng);
         let fails_sync = false;
-        run.open(fails_sync);
+        let database = run.open(fails_sync).expect(NO_FAULT);
+        run.check_recovery(&database);
     }
 }
 
@@ -60,9 +68,9 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
 struct DatabaseRun<'a, R: DatabaseRig> {
     medium: R::Medium,
     seed: u64,
-    /// The expected contents after each commit, by its number.
+    /// The expected contents after each commit, indexed by the number of its transaction.
     history: &'a [Contents],
-    /// The last commit whose sync has succeeded.
+    /// The last commit whose sync has succeeded, or 0 if there is none.
     last_synced_commit: u64,
 }
 
@@ -71,12 +79,15 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
     /// opening.
     fn run_process(&mut self, rng: &mut Stream) -> Option<R::Database> {
         let fails_first_sync = rng.chance(1, 6);
-        let (mut database, recovered_commit) = self.open(fails_first_sync)?;
-        for transaction in recovered_commit + 1..=recovered_commit + rng.below(COMMITS_MAX + 1) {
-            self.set_sync_fault(false);
+        let mut database = self.open(fails_first_sync)?;
+        let recovered_commit = self.check_recovery(&database);
+        let commit_count = rng.below(COMMITS_MAX + 1);
+        for transaction in (recovered_commit + 1)..=(recovered_commit + commit_count) {
+            // An earlier fault may still be armed, and must not hit the commands.
+            self.set_fails_next_sync(false);
             apply_transaction::<R>(&mut database, self.seed, transaction);
             let fails_sync = rng.chance(1, 3);
-            self.set_sync_fault(fails_sync);
+            self.set_fails_next_sync(fails_sync);
             if let Err(error) = try_commit(&mut database, transaction, SYNC) {
                 assert!(
                     fails_sync,
@@ -90,17 +101,21 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
         Some(database)
     }
 
-    /// Returns the database with its last commit, unless opening it hits the fault that `fails_sync` sets.
-    fn open(&self, fails_sync: bool) -> Option<(R::Database, u64)> {
-        self.set_sync_fault(fails_sync);
-        let database = match R::open(self.medium.attach()) {
-            Ok(database) => database,
-            Err(_) if fails_sync => return None,
+    /// Opens the database. If `fails_sync`, the next sync fails, and the result is `None` if that prevents the opening.
+    fn open(&self, fails_sync: bool) -> Option<R::Database> {
+        self.set_fails_next_sync(fails_sync);
+        match R::open(self.medium.attach()) {
+            Ok(database) => Some(database),
+            Err(_) if fails_sync => None,
             Err(error) => {
                 panic!("after a failed sync, the database does not open ({error}); {EVICTION_ADVICE}")
             }
-        };
-        let recovered = committed_contents(&database);
+        }
+    }
+
+    /// Asserts that a database that was just opened has all synced commits. Returns its last commit.
+    fn check_recovery(&self, database: &R::Database) -> u64 {
+        let recovered = committed_contents(database);
         let recovered_commit = last_commit(&recovered);
         assert!(
             recovered_commit >= self.last_synced_commit
@@ -108,10 +123,10 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
             "after a failed sync, the database lacks commit {}, or the rows of commit {recovered_commit}; {EVICTION_ADVICE}",
             self.last_synced_commit
         );
-        Some((database, recovered_commit))
+        recovered_commit
     }
 
-    fn set_sync_fault(&self, fails_next_sync: bool) {
+    fn set_fails_next_sync(&self, fails_next_sync: bool) {
         let device = self.medium.device().expect("the test runs only on a device");
         device.set_disk_faults(DiskFaults { fails_next_sync, ..DiskFaults::default() });
     }

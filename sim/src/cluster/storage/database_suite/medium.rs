@@ -1,4 +1,4 @@
-//! The places in which the suite keeps a database: a simulated disk, or a real directory.
+//! The storage on which the suite keeps a database: a simulated disk, or a real directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,27 +10,30 @@ use tempfile::TempDir;
 use crate::cluster::storage::block_device::{Cut, Device};
 use crate::cluster::storage::folder::SimFolder;
 
-/// A place for one database, which outlives its processes. Use [`Device`] or [`Directory`].
+/// The storage of one database, which outlives the processes that open it. Use [`Device`] or [`Directory`].
 ///
 /// With a medium of your own that does not implement [`cut`](Medium::cut), no crash happens inside a commit.
 pub trait Medium: Default {
-    /// Completes all writes that have returned.
+    /// Completes all pending writes, so that a crash can no longer interrupt them. This does not sync them.
     fn settle(&self) {}
 
-    /// Ends the process at some point since the last [`settle`](Medium::settle), before it drops its database.
+    /// Simulates a crash of this kind, at a random point since the last [`settle`](Medium::settle).
+    ///
+    /// The suite calls this before it drops the database.
     fn cut(&self, _cut: Cut, _rng: &mut Stream) {}
 
-    /// Returns the medium as a new process finds it.
+    /// Returns a handle to the same storage for a new process.
     fn attach(&self) -> Self;
 
-    /// Returns the simulated disk, on which the suite lets syncs fail.
+    /// Returns the simulated disk, if there is one. The suite injects failed syncs into it.
     fn device(&self) -> Option<&Device> {
         None
     }
 
-    /// Returns the directory in which a copy of the database arrives.
+    /// Returns the folder to which the suite writes a database file before it installs that file.
     #[doc(hidden)]
     fn folder(&self) -> Option<impl Folder> {
+        // `impl Folder` needs some concrete type.
         None::<SimFolder>
     }
 
@@ -40,6 +43,7 @@ pub trait Medium: Default {
         None
     }
 
+    /// Opens the medium at a [`real_path`](Medium::real_path).
     #[doc(hidden)]
     fn from_path(_path: &Path) -> Option<Self> {
         None
@@ -74,7 +78,7 @@ impl Medium for Device {
 #[derive(Clone, Debug)]
 pub struct Directory {
     path: PathBuf,
-    /// `None` in a child process.
+    /// Deletes the directory when the last handle is dropped. `None` in a child process, whose parent deletes it.
     _temp_dir: Option<Arc<TempDir>>,
 }
 
@@ -98,6 +102,7 @@ impl Medium for Directory {
     }
 
     fn folder(&self) -> Option<impl Folder> {
+        // `of_others` neither creates nor locks the directory.
         Some(SystemFolder::of_others(&self.path))
     }
 

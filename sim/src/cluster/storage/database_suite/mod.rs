@@ -1,6 +1,7 @@
 //! The tests that every [`Database`] must pass. [`database_suite!`](crate::database_suite) runs them all.
 //!
-//! Each test compares a database with a twin that gets the same commands on a disk without faults.
+//! Each test compares a database with a reference that gets the same commands on a disk without faults. Transactions
+//! are numbered from 1, and a commit has the number of its transaction. Commit 0 is the new database.
 
 mod child;
 mod failed_sync;
@@ -17,9 +18,9 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, INITIAL_VERSION, NO_FAULT, NO_SYNC, Rows, SYNC, VersionedView, apply_transaction, commit,
-    committed_contents, create_database, last_commit, read_contents, reference_history, rows_after, sync,
-    view_of,
+    Contents, INITIAL_VERSION, NO_FAULT, NO_JOURNAL_CHANGES, NO_SYNC, Rows, SYNC, VersionedView,
+    apply_transaction, commit, committed_contents, contents_at_initial_version, create_database, last_commit,
+    read_contents, reference_history, rows_after, sync, view_of,
 };
 use super::block_device::Cut;
 
@@ -27,10 +28,12 @@ use super::block_device::Cut;
 const TRANSACTION_COUNT: u64 = 12;
 /// Number of child processes that a test kills inside `commit`.
 const KILL_COUNT: usize = 40;
-/// Number of rows that a copy takes between two restarts.
+/// Number of rows that a row-by-row copy inserts between two restarts.
 const ROWS_PER_RESTART: usize = 2;
 /// Length of each read while the file of a view is copied, in bytes.
 const READ_BYTES: usize = 64 * 1024;
+/// All kinds of crashes: a killed process, and the three kinds of power loss.
+const CRASH_KINDS: [Cut; 4] = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
 
 /// Checks that a view shows exactly the commits before it, and that commands are deterministic.
 ///
@@ -77,17 +80,18 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
     }
 }
 
-/// Runs in the child process: commits transactions until the parent kills it.
+/// Runs in the child process: commits transactions until the plan kills it.
 fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
-    let mut database = create_database::<R>(&R::Medium::from_path(&plan.path).expect("it has a path"));
-    // Some engines write only when they sync. In the others, nearly all kills of a synced commit would hit the wait for
-    // the disk. So half of the children sync every commit.
+    let medium = R::Medium::from_path(&plan.path).expect("it has a path");
+    let mut database = create_database::<R>(&medium);
+    // Some engines write only when they sync, so they need synced commits. Other engines need unsynced commits, or
+    // nearly every kill would hit the wait for the disk. So half of the children sync every commit.
     let always_syncs = plan.last_survived.is_multiple_of(2);
-    for transaction in 1..u64::MAX {
+    for transaction in 1.. {
         apply_transaction::<R>(&mut database, seed, transaction);
         // All children sync transaction `last_survived - 1`, which the parent then expects to find.
         let syncs = always_syncs || transaction + 1 == plan.last_survived;
-        plan.commit(transaction, || commit(&mut database, transaction, syncs));
+        plan.run_commit(transaction, || commit(&mut database, transaction, syncs));
     }
 }
 
@@ -99,12 +103,14 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
         let medium = R::Medium::default();
         let last_survived = rng.between(2, TRANSACTION_COUNT);
         child::kill_in_commit(test_id, medium.real_path().expect("it has a path"), last_survived, &mut rng);
-        let (recovered_commit, recovered) = reopen::<R>(&medium);
+        let recovered = reopen::<R>(&medium);
+        let recovered_commit = last_commit(&recovered);
+        // A child can get arbitrarily far before it is killed, so the history grows on demand.
         if to_usize(recovered_commit) >= history.len() {
             history = reference_history::<R>(seed, recovered_commit + TRANSACTION_COUNT);
         }
         let last_synced_commit = last_survived - 1;
-        check_after_crash(recovered_commit, &recovered, &history, last_synced_commit, Cut::Killed);
+        check_after_crash(&recovered, &history, last_synced_commit, Cut::Killed);
     }
 }
 
@@ -112,58 +118,51 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
 fn crash_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = reference_history::<R>(seed, TRANSACTION_COUNT);
     let mut rng = Seed::new(seed).stream("crashes", 0);
-    let cuts = [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered];
-    for (last_transaction, cut) in
-        (1..=TRANSACTION_COUNT).flat_map(|last_transaction| cuts.map(|cut| (last_transaction, cut)))
-    {
-        let medium = R::Medium::default();
-        let mut database = create_database::<R>(&medium);
-        let mut last_synced_commit = 0;
-        for transaction in 1..=last_transaction {
-            medium.settle();
-            let syncs = rng.chance(1, 2);
-            apply_transaction::<R>(&mut database, seed, transaction);
-            commit(&mut database, transaction, syncs);
-            // The crash may interrupt the last commit, even if that syncs.
-            if syncs && transaction < last_transaction {
-                last_synced_commit = transaction;
+    for last_transaction in 1..=TRANSACTION_COUNT {
+        for cut in CRASH_KINDS {
+            let medium = R::Medium::default();
+            let mut database = create_database::<R>(&medium);
+            let mut last_synced_commit = 0;
+            for transaction in 1..=last_transaction {
+                medium.settle();
+                let syncs = rng.chance(1, 2);
+                apply_transaction::<R>(&mut database, seed, transaction);
+                commit(&mut database, transaction, syncs);
+                // The crash may interrupt the last commit, even if that commit syncs.
+                if syncs && transaction < last_transaction {
+                    last_synced_commit = transaction;
+                }
             }
+            // The next transaction is open at the crash.
+            apply_transaction::<R>(&mut database, seed, last_transaction + 1);
+            medium.cut(cut, &mut rng);
+            drop(database);
+            check_after_crash(&reopen::<R>(&medium), &history, last_synced_commit, cut);
         }
-        // The next transaction is open at the crash.
-        apply_transaction::<R>(&mut database, seed, last_transaction + 1);
-        medium.cut(cut, &mut rng);
-        drop(database);
-        let (recovered_commit, recovered) = reopen::<R>(&medium);
-        check_after_crash(recovered_commit, &recovered, &history, last_synced_commit, cut);
     }
 }
 
-/// Returns the last commit in the journal after a crash, and the contents.
-fn reopen<R: DatabaseRig>(medium: &R::Medium) -> (u64, Contents) {
-    let recovered =
-        committed_contents(&R::open(medium.attach()).expect("a database must open after a crash"));
-    (last_commit(&recovered), recovered)
+/// Opens a database after a crash, and returns its contents.
+fn reopen<R: DatabaseRig>(medium: &R::Medium) -> Contents {
+    let database = R::open(medium.attach()).expect("a database must open after a crash");
+    committed_contents(&database)
 }
 
-fn check_after_crash(
-    recovered_commit: u64,
-    recovered: &Contents,
-    history: &[Contents],
-    last_synced_commit: u64,
-    cut: Cut,
-) {
+/// Asserts that the recovered contents are those of one commit in `history`, no older than `last_synced_commit`.
+fn check_after_crash(recovered: &Contents, history: &[Contents], last_synced_commit: u64, cut: Cut) {
+    let recovered_commit = last_commit(recovered);
     assert!(
         recovered_commit >= last_synced_commit,
         "commit {last_synced_commit} was synced, but a crash ({cut:?}) has left commit {recovered_commit}"
     );
     assert_eq!(
         Some(recovered),
-        usize::try_from(recovered_commit).ok().and_then(|recovered_commit| history.get(recovered_commit)),
+        history.get(to_usize(recovered_commit)),
         "after a crash ({cut:?}), the journal is that of commit {recovered_commit}, but the rows are not; write both in one transaction"
     );
 }
 
-/// Checks that a copy, made over another state, behaves like the original.
+/// Checks that a copy, which overwrites a database with other contents, behaves like the original.
 ///
 /// # Panics
 ///
@@ -176,29 +175,32 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let mut copy = create_filled::<R>(&copy_medium, other_seed);
     let view = view_of(&original);
     replacements_are_atomic::<R>(&view, seed);
+    // Only the test of a file copy runs this transaction.
+    let later_transaction = TRANSACTION_COUNT + 1;
     if copy.copy_method() == CopyMethod::File {
-        install_as_file(&mut copy, &copy_medium, &[]);
+        let empty_file = [];
+        install_as_file(&mut copy, &copy_medium, &empty_file);
         assert_eq!(
-            read_contents(&VersionedView { view: copy.view().expect(NO_FAULT), version: INITIAL_VERSION }),
+            contents_at_initial_version(&copy),
             Contents::default(),
             "an empty file is a new database"
         );
         let expected = read_contents(&view);
-        // A later commit must not show in the file of the view. The copy repeats it below.
-        apply_transaction::<R>(&mut original, seed, TRANSACTION_COUNT + 1);
-        commit(&mut original, TRANSACTION_COUNT + 1, SYNC);
+        // A later commit must not appear in the file of the view. The copy repeats that transaction below.
+        apply_transaction::<R>(&mut original, seed, later_transaction);
+        commit(&mut original, later_transaction, SYNC);
         install_as_file(&mut copy, &copy_medium, &read_view_file(&view));
         assert_eq!(
             committed_contents(&copy),
             expected,
             "the file must have the rows and the journal of its view"
         );
-        apply_transaction::<R>(&mut copy, seed, TRANSACTION_COUNT + 1);
-        commit(&mut copy, TRANSACTION_COUNT + 1, NO_SYNC);
+        apply_transaction::<R>(&mut copy, seed, later_transaction);
+        commit(&mut copy, later_transaction, NO_SYNC);
     } else {
         copy = copy_rows::<R>(&view, copy, &copy_medium);
     }
-    for transaction in TRANSACTION_COUNT + 2..=2 * TRANSACTION_COUNT {
+    for transaction in (later_transaction + 1)..=(2 * TRANSACTION_COUNT) {
         assert_eq!(
             committed_contents(&copy).rows,
             committed_contents(&original).rows,
@@ -215,6 +217,7 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     }
 }
 
+/// Creates a database with [`TRANSACTION_COUNT`] durable transactions.
 fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create_database::<R>(medium);
     for transaction in 1..=TRANSACTION_COUNT {
@@ -225,16 +228,16 @@ fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     database
 }
 
-/// Copies a view row by row, across restarts.
+/// Copies a view row by row into `copy`, which is reopened after every few rows. Returns the complete copy.
 fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium: &R::Medium) -> R::Database {
     let version = view.version;
     // A restore first resets the database to a new one, and then clears it for the version of the rows.
     copy.clear_as(INITIAL_VERSION)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
-    copy.commit(&[], NO_SYNC).expect(NO_FAULT);
+    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT);
     copy.clear_as(version).expect(NO_FAULT);
-    copy.commit(&[], NO_SYNC).expect(NO_FAULT);
+    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT);
     assert_eq!(
         committed_contents(&copy),
         Contents::default(),
@@ -250,7 +253,7 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
             !next_rows.is_empty() && all_rows[copied_rows.len()..].starts_with(&next_rows),
             "`rows` must continue after the given key"
         );
-        for (key, value) in next_rows.iter() {
+        for (key, value) in &next_rows {
             copy.insert_as(version, key, value).expect(NO_FAULT);
         }
         sync(&mut copy);
@@ -261,7 +264,9 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
     copy
 }
 
-fn read_view_file(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
+/// Returns the database file as of a view.
+fn read_view_file(versioned: &VersionedView) -> Vec<u8> {
+    let view = &versioned.view;
     let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
         view.read_file(offset, buffer).expect(NO_FAULT);
@@ -271,19 +276,24 @@ fn read_view_file(VersionedView { view, .. }: &VersionedView) -> Vec<u8> {
 
 /// Writes `bytes` to a file, as if a node had received them, and installs that file as the database.
 fn install_as_file(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
-    const NAME: &str = "state.copy";
+    const FILE_NAME: &str = "state.copy";
     let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");
-    let mut file = folder.create(NAME).expect(NO_FAULT);
-    file.write(0, bytes).and_then(|()| file.sync()).and_then(|()| folder.sync()).expect(NO_FAULT);
+    let mut file = folder.create(FILE_NAME).expect(NO_FAULT);
+    file.write(0, bytes).expect(NO_FAULT);
+    file.sync().expect(NO_FAULT);
+    folder.sync().expect(NO_FAULT);
     medium.settle();
-    let rename = |to: &str| folder.rename(NAME, to).and_then(|()| folder.sync());
-    database.install_file(&ReceivedFile::new(NAME, &rename)).expect(NO_FAULT);
+    let rename_durably = |new_name: &str| {
+        folder.rename(FILE_NAME, new_name)?;
+        folder.sync()
+    };
+    database.install_file(&ReceivedFile::new(FILE_NAME, &rename_durably)).expect(NO_FAULT);
 }
 
 /// Checks that a crash in `clear` or `install_file` leaves either the old or the new contents.
 fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
     let mut rng = Seed::new(seed).stream("replacements", 0);
-    for cut in [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered].repeat(2) {
+    for cut in CRASH_KINDS.repeat(2) {
         let medium = R::Medium::default();
         let other_seed = !seed;
         let mut database = create_filled::<R>(&medium, other_seed);
@@ -298,7 +308,7 @@ fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
         let new_contents = committed_contents(&database);
         medium.cut(cut, &mut rng);
         drop(database);
-        let (_, recovered) = reopen::<R>(&medium);
+        let recovered = reopen::<R>(&medium);
         assert!(
             recovered == old_contents || recovered == new_contents,
             "a crash ({cut:?}) has left a part of a database that was being replaced"
