@@ -1,7 +1,7 @@
 //! The requests that [`Request`] has no variant for, and the contents of their replies.
 //!
-//! A client of your own sends them like any other request. The methods of [`Reply`] return `None` for any other reply, such as a
-//! rejection.
+//! A custom client sends them like any other request. Each method of [`Reply`] here decodes the reply to one kind of request, and
+//! returns `None` for any other reply, such as a rejection.
 
 use crate::application::access::{Change, Policy, PolicyError};
 use crate::base::codec;
@@ -21,7 +21,7 @@ impl Request {
         NodeRequest::Snapshot.into()
     }
 
-    /// Creates a request that limits the scrub of a node until it restarts.
+    /// Creates a request that limits the rate at which a node scrubs (verifies) its stored data, until it restarts.
     ///
     /// See `docs/operate/disk-problems.md#damaged-disk`.
     ///
@@ -31,11 +31,12 @@ impl Request {
         NodeRequest::ScrubRate(bytes_per_second).into()
     }
 
-    /// Creates a request that sets the priority of a node until it restarts.
+    /// Creates a request that sets the leadership priority of a node until it restarts.
     ///
     /// See `docs/internals/consensus.md#leader-eligibility`.
     ///
-    /// The fit voter with the highest priority becomes the leader. The default is 0. Only operators and members may send the request.
+    /// Among the voters that are eligible to lead, the one with the highest priority becomes the leader. The default is 0. Only
+    /// operators and members may send the request.
     #[must_use]
     pub fn priority(priority: u8) -> Request {
         NodeRequest::Priority(priority).into()
@@ -43,16 +44,16 @@ impl Request {
 
     /// Creates a request that changes the replication factor of a topic, if its configuration still has this `version`.
     ///
-    /// It needs feature level 7, and the leader. The reply is [`Reply::Done`](crate::node::Reply::Done) once the entry is applied,
-    /// or a refusal in [`Reply::Ordered`](crate::node::Reply::Ordered). After a concurrent change, the entry has no effect.
+    /// Send it to the Raft leader. It needs feature level 7. The reply is [`Reply::Done`] once the log entry is applied, or
+    /// [`Reply::Ordered`] with the reason why the change was rejected. After a concurrent change, the entry has no effect.
     #[must_use]
     pub fn set_replication_factor(topic: TopicId, version: u32, replicas: u16) -> Request {
         NodeRequest::SetFactor(FactorChange { topic, version, replicas }).into()
     }
 
-    /// Creates a request for a new topic, whose replicas it places by the [metadata](Reply::metadata).
+    /// Creates a request for a new topic, and assigns its replicas to the nodes in the [metadata](Reply::metadata).
     ///
-    /// The reply is [`Reply::Ordered`]. The other changes of topics are [`Command`]s in a
+    /// The reply is [`Reply::Ordered`], with the result of the command. Other changes of topics are [`Command`]s in a
     /// [`Proposal::Metadata`](crate::session::Proposal::Metadata).
     ///
     /// # Errors
@@ -71,11 +72,12 @@ impl Request {
 
     /// Creates a request that deletes the batches of a partition that end at or before an offset.
     ///
-    /// Send it to the leader of the partition in this epoch, and read the reply with [`Reply::partition_answer`]. Draw `nonce`
-    /// at random for each attempt. The request is idempotent, and needs feature level 5.
+    /// Send it to the leader of the partition in this epoch, and read the reply with [`Reply::partition_answer`]. Draw `nonce`,
+    /// which identifies the attempt, at random each time. The request is idempotent, and needs feature level 5.
     #[must_use]
     #[doc(alias("trim", "truncate"))]
     pub fn delete_records(partition: PartitionId, epoch: LeaderEpoch, before: Offset, nonce: u64) -> Request {
+        // The nonce is the session ID of an exchange, which is a batch of partition requests.
         Request::exchange_of(nonce, partition, epoch, Question::Delete(before))
     }
 
@@ -87,19 +89,23 @@ impl Request {
 
     /// Creates a request that changes the access policy. Only operators may send it.
     ///
-    /// It needs the leader. The reply is [`Reply::Done`], or has a [`policy_error`](Reply::policy_error).
+    /// Send it to the Raft leader. The reply is [`Reply::Done`], or has a [`policy_error`](Reply::policy_error).
     #[must_use]
     pub fn change_policy(change: Change) -> Request {
         NodeRequest::ChangePolicy(change).into()
     }
 
-    /// Creates a request for a page of the sessions from an ID on, for [`Reply::sessions`]. Only operators may send it.
+    /// Creates a request for a page of client sessions, for [`Reply::sessions`]. Only operators may send it.
+    ///
+    /// The page begins at the session ID `from`. The ID of a session is the index of the log entry that opened it.
     #[must_use]
     pub fn sessions(selector: SessionSelector, from: LogIndex) -> Request {
         NodeRequest::Access(AccessQuery::Sessions(selector, from)).into()
     }
 
-    /// Creates a request that ends sessions of others. Its sender and its reply are those of
+    /// Creates a request that ends the sessions of other clients. Only operators may send it.
+    ///
+    /// `release` says when their locks and keys are released. The recipient and the reply are the same as for
     /// [`change_policy`](Request::change_policy). A node rejects a request for more than 1,024 sessions as forbidden.
     #[must_use]
     pub fn end_sessions(sessions: Vec<LogIndex>, release: Release) -> Request {
@@ -123,7 +129,10 @@ impl Reply {
         if let Reply::Told(answer) = self {
             return Some(answer.clone());
         }
-        self.exchanged()?.answers.pop().map(|(_, answer)| answer)
+        // A deletion is an exchange with a single request, so the reply has at most one answer.
+        let mut exchange_reply = self.exchanged()?;
+        let (_tag, answer) = exchange_reply.answers.pop()?;
+        Some(answer)
     }
 
     /// Decodes the reply to [`Request::policy`].
@@ -141,6 +150,7 @@ impl Reply {
     /// Decodes the reply to [`Request::sessions`].
     #[must_use]
     pub fn sessions(&self) -> Option<SessionPage> {
-        if let AccessAnswer::Sessions(page) = self.node_answer()? { Some(page) } else { None }
+        let AccessAnswer::Sessions(page) = self.node_answer()? else { return None };
+        Some(page)
     }
 }

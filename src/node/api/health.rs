@@ -23,39 +23,39 @@ pub struct Health {
     /// replaces is still a voter, and it is in the ISR of each of its partitions that has a leader. A node stays
     /// ready during a leader election.
     pub ready: Result<(), NotReady>,
-    /// The log index of the last state that the node checked, if the state machine could not decode that state.
+    /// The log index of the last state that the node encoded and read back, if the state machine could not decode it.
     ///
     /// The node does not compact its log with such a state.
     /// [`Event::StateUnreadable`](super::Event::StateUnreadable) reports the error.
     pub unreadable_state: Option<LogIndex>,
     /// The time for which a committed entry has been waiting for the state machine's thread.
     pub apply_lag: Duration,
-    /// The size of the state when the node last encoded it for a snapshot or for the comparison of a large state.
+    /// The size of the state when the node last encoded it, for a snapshot or for the divergence check.
     pub state_bytes: u64,
-    /// Whether that size is at least three quarters of
+    /// Whether `state_bytes` is at least three quarters of
     /// [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
     pub is_state_near_limit: bool,
     /// While the node fetches a [state on disk](crate::state_machine::Stored), the bytes that it has received.
     pub state_bytes_fetched: Option<u64>,
-    /// The bytes of such a state that the node has sent to other nodes since it started.
+    /// The bytes of its state on disk that the node has sent to other nodes since it started.
     pub state_bytes_sent: u64,
     /// The lasting problems that the node has diagnosed.
     pub problems: Vec<Problem>,
-    /// The duration of the node's last write with its sync, or of the one in progress if that has taken longer.
+    /// The latency of the node's last disk write, including the sync, or the age of the write in progress if that is longer.
     pub write_time: Duration,
     /// The joins and replacements that are not complete, as far as this node has applied the log.
     pub pending_joins: Vec<PendingJoin>,
-    /// The progress of the scrub, and the damaged and repaired records.
+    /// The progress of the scrub, which verifies the stored data in the background, and the damaged and repaired records.
     pub integrity: Integrity,
-    /// Why the node is not fit to lead at this moment.
+    /// Why the node is currently not eligible to lead, or `None` if it is eligible.
     ///
     /// See `docs/internals/consensus.md#leader-eligibility`.
     pub unfitness: Option<Unfitness>,
-    /// The node's priority for the leadership.
+    /// The node's leadership priority. Among the eligible voters, the one with the highest priority leads.
     pub priority: u8,
-    /// The lineage of the node's cluster, from feature level 6 on.
+    /// The cluster's ID and its generation, which a forced recovery or a restore changes. `None` below feature level 6.
     pub lineage: Option<Lineage>,
-    /// For a state on disk, its space and its readers.
+    /// The disk usage of the state machine's database, or `None` if the state is in memory.
     pub database: Option<DatabaseUsage>,
     /// What the node's driver has measured. This is `None` before release 0.1.5, and for a node with a custom driver.
     pub vitals: Option<Vitals>,
@@ -71,9 +71,9 @@ pub struct Integrity {
     pub scrub_rate: u64,
     /// The bytes that the scrub has read.
     pub scrubbed_bytes: u64,
-    /// The bytes that are left of its present pass over the store.
+    /// The bytes that the scrub has yet to read in its current pass over the store.
     pub remaining_bytes: u64,
-    /// The number of passes that it has completed.
+    /// The number of passes that the scrub has completed.
     pub passes: u64,
     /// The batches of records that are damaged and not repaired yet. Adjacent batches that have lost their headers count as
     /// one.

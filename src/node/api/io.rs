@@ -157,9 +157,9 @@ pub enum Output {
 /// The recipient of a message.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Peer {
-    /// The peer with this ID, over a connection that this node has dialed and at which that peer answers.
+    /// The peer with this ID, over an outgoing connection on which the driver has authenticated that peer.
     Node(NodeId),
-    /// The node at this address, over the connection that the driver dialed there.
+    /// Whichever node listens at this address, over the outgoing connection to the address.
     Address(PeerName),
 }
 
@@ -194,7 +194,7 @@ pub struct WriteBatch {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Event {
-    /// The cluster has been bootstrapped, with this node as one of its founding nodes.
+    /// The cluster has been bootstrapped, with this node as one of its initial voters.
     #[doc(alias = "Bootstrapped")]
     Formed {
         /// IDs of the initial voters, in ascending order.
@@ -220,7 +220,7 @@ pub enum Event {
         /// Reason why the message was rejected.
         refusal: Refusal,
     },
-    /// The state machine cannot restore the leader's snapshot. The node keeps its state, and tries again at growing intervals.
+    /// The state machine cannot restore the leader's snapshot. The node keeps its state, and retries with backoff.
     SnapshotUnreadable {
         /// Error of the state machine.
         #[serde(serialize_with = "payload::text")]
@@ -238,7 +238,7 @@ pub enum Event {
         /// The changes. Empty if a snapshot at that index replaced the whole metadata.
         deltas: Vec<Delta>,
     },
-    /// Many nodes appear to have failed at once, so the controller fences them one at a time.
+    /// Many nodes appear to have failed at once, so the partition controller fences them only one at a time.
     ///
     /// The cause may be a network partition that has isolated this leader.
     #[doc(alias = "MassFailure")]
@@ -288,14 +288,14 @@ pub enum Event {
     StateNearLimit {
         /// Size of the encoded state.
         bytes: u64,
-        /// The limit of this node.
+        /// This node's `snapshot_state_bytes_max`.
         limit: u64,
     },
     /// This node needs the leader's snapshot, which is larger than its limit. Raise the limit, and restart the node.
     SnapshotTooLarge {
         /// Size of the snapshot.
         bytes: u64,
-        /// The limit of this node.
+        /// This node's `snapshot_state_bytes_max`.
         limit: u64,
     },
     /// A call of the state machine has not returned yet. This is reported every 10 s.
@@ -305,9 +305,10 @@ pub enum Event {
         /// Time since the call began.
         duration: Duration,
     },
-    /// The node's [database](crate::state_machine::Stored) lacks the state, so the node begins to fetch the state from the leader.
+    /// The node's [database](crate::state_machine::Stored) is incomplete or does not match its log, so the node begins to fetch
+    /// the state from the leader.
     FetchingState(crate::application::state_machine::StateGap),
-    /// The node's database has the state again.
+    /// The node has finished fetching the state into its database.
     StateFetched {
         /// Bytes that the node has received.
         bytes: u64,
@@ -320,7 +321,7 @@ pub enum Event {
     },
     /// The node has diagnosed a lasting problem of its disk, a connection or a follower.
     Problem(Problem),
-    /// A problem has ended. The value is its last state.
+    /// A problem has ended. The value is the problem as the node last diagnosed it.
     ProblemEnded(Problem),
     /// Damaged records were durably replaced by the copy of another replica.
     RecordsRepaired {
@@ -336,17 +337,17 @@ pub enum Event {
         /// Sender of the message.
         from: NodeId,
     },
-    /// This leader transfers its leadership to a voter that is fitter.
+    /// This leader transfers its leadership to a voter that is healthier or has a higher priority.
     ///
     /// See `docs/internals/consensus.md#leader-eligibility`.
     #[non_exhaustive]
     Resigning {
         /// The voter that is to become the leader.
         to: NodeId,
-        /// What is wrong with this node, or `None` if the voter only has a higher priority.
+        /// Why this node is not eligible to lead, or `None` if the voter only has a higher priority.
         unfitness: Option<Unfitness>,
     },
-    /// The scrub has found the snapshot damaged, and the node has saved it again from memory. Check the disk.
+    /// The background scrub has found the stored snapshot damaged, and the node has saved it again from memory. Check the disk.
     #[non_exhaustive]
     SnapshotRepaired {
         /// Log index of the snapshot.
@@ -359,7 +360,7 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node could not read its database for an audit, a backup or a transfer. It keeps running.
+    /// The node could not read its database for a divergence check, a backup or a state transfer. It keeps running.
     #[non_exhaustive]
     DatabaseUnreadable {
         /// The operation whose read has failed.
@@ -368,7 +369,7 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node has dropped a reader of its database, because the reader retained too much disk space.
+    /// The node has aborted a long-running read of its database, because the read kept too much disk space from being freed.
     ///
     /// See `docs/develop/on-disk-state.md#disk-space`.
     #[non_exhaustive]
@@ -379,12 +380,14 @@ pub enum Event {
     /// A forced recovery or a restore used a node whose database was still catching up. The cluster continues with the rows of that database.
     #[non_exhaustive]
     DatabaseAdopted {
-        /// Log index of the last change in the database. Later ones are lost.
+        /// Log index up to which the rows of the database are current. Later changes are lost.
         rows: LogIndex,
         /// Log index of the snapshot, which has the rest of the state.
         snapshot: LogIndex,
     },
-    /// The driver of a [`NodeMachine`](crate::node::NodeMachine) has a bug. This is reported once for each duty.
+    /// The driver of a [`NodeMachine`](crate::node::NodeMachine) has broken a rule of its contract, called a duty.
+    ///
+    /// This is reported once for each duty.
     #[non_exhaustive]
     DutyViolated {
         /// Number of the duty in `docs/develop/custom-driver.md`.

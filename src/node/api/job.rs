@@ -5,8 +5,9 @@
 //! ```
 //!
 //! Snapshot jobs take time proportional to the size of the state. Background jobs take time proportional to the number
-//! of partitions: they search for a reassignment plan, or encode the metadata for clients. Others run the
-//! [state machine](crate::node::executor), a query on a frozen copy, or an [audit](crate::node::divergence::audits).
+//! of partitions: they search for a reassignment plan, or encode the metadata for clients. Other background jobs run the
+//! [state machine](crate::node::executor), run a query on an immutable ("frozen") copy of the state, or hash such a copy for the
+//! [divergence check](crate::node::divergence::audits).
 
 use super::io::Input;
 use crate::application::state_machine::{Frozen, catch_panic};
@@ -16,7 +17,7 @@ use crate::node::context::work::Work;
 
 /// CPU-intensive work that the driver runs on another thread, returned by [`Node::poll_job`](crate::node::Node::poll_job).
 pub enum Job {
-    /// Encodes, decodes or frees a snapshot.
+    /// Encodes, decodes or frees a snapshot. The value is the deferred work, which [`Frozen::write`] runs.
     Snapshot(Frozen),
     /// Any other work.
     Background(BackgroundJob),
@@ -27,7 +28,7 @@ impl Job {
     #[must_use]
     pub fn run(self) -> Input {
         match self {
-            Job::Snapshot(job) => Input::SnapshotBuilt(job.write()),
+            Job::Snapshot(frozen) => Input::SnapshotBuilt(frozen.write()),
             Job::Background(job) => job.run(),
         }
     }
@@ -37,6 +38,7 @@ impl Job {
 /// cluster metadata.
 #[derive(Clone, Debug)]
 pub struct BackgroundJob {
+    /// The node that issued the job, to which the result is addressed.
     node: NodeId,
     work: Work,
 }
@@ -52,7 +54,7 @@ impl BackgroundJob {
         self.run_while(|| true)
     }
 
-    /// Returns whether the job has the node's state machine: see [`Node::offload`](crate::node::Node::offload).
+    /// Returns whether the job has borrowed the node's state machine: see [`Node::offload`](crate::node::Node::offload).
     ///
     /// Such jobs are frequent and usually short, and callers wait for them.
     #[must_use]
@@ -60,7 +62,7 @@ impl BackgroundJob {
         matches!(self.work, Work::StateMachine(_))
     }
 
-    /// Returns whether the job works on a frozen copy of the state.
+    /// Returns whether the job works on an immutable copy of the state.
     #[must_use]
     #[doc(hidden)]
     pub fn uses_copy(&self) -> bool {
@@ -69,14 +71,14 @@ impl BackgroundJob {
 
     /// Runs the job like [`run`](BackgroundJob::run), but calls `should_continue` between two commands or queries.
     ///
-    /// If that returns `false`, the job ends and leaves the rest to the next one. End it after about 10 ms, so that the
+    /// If it returns `false`, the job ends and leaves the remaining work to the next job. Stop after about 10 ms, so that the
     /// first commands of a batch are answered without waiting for the last ones.
     #[must_use]
     pub fn run_while(self, mut should_continue: impl FnMut() -> bool) -> Input {
         compat::job::encode(self.work.run(&mut should_continue), self.node)
     }
 
-    /// Runs the job, and turns a panic into the result of one that could not run.
+    /// Runs the job. If it panics, returns the same input as [`failed`](BackgroundJob::failed).
     pub(crate) fn run_or_fail(self, should_continue: &mut dyn FnMut() -> bool) -> Input {
         let failure_result = self.work.failure_result();
         let result = catch_panic(|| self.work.run(should_continue)).unwrap_or(failure_result);

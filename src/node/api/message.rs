@@ -54,9 +54,9 @@ pub enum Message {
     /// A node asks to join the cluster, or a member announces its current address.
     #[doc(alias = "JoinRequest")]
     Announce {
-        /// The node's address, and the token that identifies its disk.
+        /// The node's member record: its address, the token that identifies its disk, and whether it is to vote.
         listing: Listing,
-        /// State of the node's log.
+        /// Whether the node's log is intact, new or lost.
         life: Life,
         /// The challenge from the last [`Notice::Prove`], if this announcement responds to one.
         proves: Option<CallId>,
@@ -130,7 +130,7 @@ pub enum Notice {
     /// The leader has accepted the announcement and performs the next step of the join.
     #[doc(alias = "Accepted")]
     Noted {
-        /// The lowest snapshot index from which the node may start, or `None` if it is not a member yet.
+        /// The minimum index of the snapshot from which the joining node may start, or `None` if it is not a member yet.
         begins: Option<LogIndex>,
     },
     /// A challenge that the leader sends before it suspends a damaged member.
@@ -142,14 +142,14 @@ pub enum Notice {
     Refused(formation::Refusal),
 }
 
-/// Identifies a call from one node to another. A node never reuses an ID, even across restarts.
+/// Identifies a call (an RPC) from one node to another. A node never reuses an ID, even across restarts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct CallId {
     /// The node that made the call. Any other node ignores the response.
     pub node: NodeId,
     /// Boot number of that node.
     pub boot: BootId,
-    /// Number of the call within that boot.
+    /// Sequence number of the call since that node started.
     pub number: u64,
 }
 
@@ -231,7 +231,7 @@ pub enum SnapshotMessage {
     /// The leader sends a chunk of a snapshot.
     #[doc(alias = "Chunk")]
     Part {
-        /// The snapshot that the chunk belongs to.
+        /// Metadata of the snapshot that the chunk belongs to.
         parcel: SnapshotMeta,
         /// Offset of the chunk within the state, in bytes.
         offset: u64,
@@ -245,7 +245,7 @@ pub enum SnapshotMessage {
         term: Term,
         /// Position of the snapshot.
         at: Position,
-        /// Number of bytes received, from the beginning of the state.
+        /// Number of bytes received without a gap, which is the offset of the next chunk.
         until: u64,
         /// Whether the transfer is complete, because the follower has restored the snapshot or does not need it.
         is_done: bool,
@@ -253,7 +253,7 @@ pub enum SnapshotMessage {
 }
 
 impl SnapshotMeta {
-    /// Checks that two snapshots hold the same bytes. Their terms may differ.
+    /// Returns whether two snapshots hold the same state, even if leaders of different terms send them.
     pub(in crate::node) fn is_same_state(&self, other: &SnapshotMeta) -> bool {
         self.at == other.at
             && self.length == other.length

@@ -19,7 +19,7 @@ pub enum Problem {
     /// A node of a later release reported a problem that this release does not know. The value is its message.
     #[error("{0}")]
     Other(String),
-    /// Each of the last three writes took at least this long, which is more than half the shortest election timeout.
+    /// Each of the last three disk writes took at least this long, which is more than half the minimum election timeout.
     #[error(
         "the disk is slow: a sync takes {} ms, which delays every write and election; check the disk and its other users",
         .0.as_millis()
@@ -41,7 +41,7 @@ pub enum Problem {
         address: PeerName,
         /// Why the last attempt failed.
         reason: String,
-        /// Whether messages of the other node arrive, so that only this direction is broken.
+        /// Whether this node still receives messages from the other node, so that only the outgoing direction is broken.
         is_heard: bool,
     },
     /// This node is connected to another one, which does not connect back.
@@ -55,7 +55,7 @@ pub enum Problem {
         /// The address of this node.
         address: PeerName,
     },
-    /// Another node is connected and gossips, but no gossip passes between the two.
+    /// Another node is connected and has gossip enabled, but no gossip datagrams pass between it and this node.
     #[error(
         "gossip does not get through to node {node} at {address}, so failures are detected late; open that UDP port on all nodes"
     )]
@@ -74,19 +74,21 @@ pub enum Problem {
     FollowerBehind {
         /// The follower.
         node: NodeId,
-        /// Committed entries that it lacks.
+        /// Number of committed entries that the follower lacks.
         entries: u64,
     },
     /// This node has not been [ready](super::Health::ready) for a long time.
     #[error("this node stays unready: {0}")]
     NotReady(NotReady),
-    /// A node of another cluster, or of another generation of this one, is connected. Its messages are dropped.
+    /// A node of another cluster, or of another generation of this cluster, is connected. Its messages are dropped.
+    ///
+    /// A forced recovery or a restore begins a new generation.
     #[error("{}", describe_other_cluster(*.node, *.lineage))]
     #[non_exhaustive]
     OtherCluster {
         /// The ID of that node in its own cluster.
         node: NodeId,
-        /// Its lineage, or `None` for a former member that has not named one.
+        /// The ID and the generation of its cluster, or `None` for a former member that has not reported them.
         lineage: Option<Lineage>,
     },
     /// A member with a damaged disk was suspended, and has not been readmitted.
@@ -98,7 +100,7 @@ pub enum Problem {
         /// The member.
         node: NodeId,
     },
-    /// The disk of the node's database has only its reserve left.
+    /// The free space on the disk of the node's database has fallen to the reserved minimum.
     #[error(
         "the disk of the database is full, with {free_bytes} bytes left in `Stored::directory` or else the data directory; delete data, or add space"
     )]
@@ -107,7 +109,7 @@ pub enum Problem {
         /// The free space.
         free_bytes: u64,
     },
-    /// The node has paused the transfer of its state, because the state does not fit on its disk.
+    /// The node has paused fetching its state, because the state does not fit on its disk.
     #[error(
         "the state needs at least {missing_bytes} more bytes on the disk of the database, and perhaps far more; add space for twice the leader's rows, or delete data"
     )]
@@ -125,7 +127,7 @@ pub enum Problem {
         /// The operation whose read has failed.
         reader: DatabaseReader,
     },
-    /// This leader has a quorum only with a voter that is fetching its state.
+    /// This leader cannot commit, because its quorum depends on a voter that is still fetching its state.
     #[error(
         "this node leads, but nothing commits until node {node} has fetched its state; wait, or start the other voters"
     )]

@@ -38,8 +38,9 @@ pub enum Rejection {
     /// This node has halted and needs an operator. Send the request to another node.
     #[error("this node has halted; send the request to another node")]
     Halted,
-    /// The node could not confirm in time that its state is current, because it cannot reach a quorum, or a quorum
-    /// contradicts its state machine. Retry on another node.
+    /// The node could not confirm in time that its state is current. Retry on another node.
+    ///
+    /// Either it cannot reach a quorum, or its state machine has diverged from those of a quorum.
     #[error("the read was not confirmed by a quorum in time; retry the read")]
     Unconfirmed,
     /// The caller's certificate does not allow this request. Use an operator's certificate.
@@ -104,7 +105,9 @@ pub enum Rejection {
         /// A member of the older cluster.
         member: NodeId,
     },
-    /// The disk of the leader, or of a voter that it needs, is full, and the command would grow the state. Delete data, or free disk space.
+    /// The command would grow the state, and the disk of the leader or of a voter that its quorum needs is full.
+    ///
+    /// Delete data, or free disk space.
     #[error(
         "the leader's disk is full, so it only accepts deletions; delete keys or topics, or free some space"
     )]
@@ -118,9 +121,9 @@ pub enum Rejection {
     #[error("access denied: {0}")]
     #[doc(alias = "PermissionDenied")]
     Denied(String),
-    /// The change would remove a running node that has the only complete copy of a partition. Names the node and the partition.
+    /// The change would remove a running node that has the only complete copy of a partition.
     ///
-    /// Drain the node first, or delete the topic. A node that is down can always be removed.
+    /// The text names the node and the partition. Drain the node first, or delete the topic. A node that is down can always be removed.
     #[error("the removal would lose records: {0}")]
     OnlyCopy(String),
 }
@@ -131,6 +134,7 @@ impl From<Denial> for Rejection {
     }
 }
 
+/// Returns the end of the message of [`Rejection::NotLeader`].
 fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     match (leader, address) {
         (Some(leader), Some(address)) => format!("; send the request to node {leader} at {address}"),
@@ -141,13 +145,15 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
 
 /// Describes the limit that a command exceeds.
 ///
-/// A client that rejects a command itself knows only the size limit of a request. The limit of a node is usually lower.
+/// A client does not know `command_bytes_max`, so it rejects only a command that does not fit into a request. The description
+/// then names the default of `command_bytes_max`, which is lower.
 fn describe_excess(limit: u64) -> String {
-    /// The size limit of a whole request, as a client reports it.
+    /// Equals `wire::REQUEST_BYTES_MAX`, which belongs to a higher layer.
     const REQUEST_BYTES_MAX: u64 = 4 * 1024 * 1024 + 64 * 1024;
-    /// The size limit of the command in a request, as a client reports it.
-    const COMMAND_IN_REQUEST_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 1024;
-    if limit == REQUEST_BYTES_MAX || limit == COMMAND_IN_REQUEST_BYTES_MAX {
+    /// The bytes that a client reserves for the fields of a request besides the command.
+    const REQUEST_OVERHEAD_BYTES: u64 = 1024;
+    let is_client_limit = limit == REQUEST_BYTES_MAX || limit == REQUEST_BYTES_MAX - REQUEST_OVERHEAD_BYTES;
+    if is_client_limit {
         let default_limit = crate::node::Limits::default().command_bytes_max;
         return format!(
             "more than fits into a request; the default limit of a node is {default_limit} bytes"

@@ -22,7 +22,7 @@ pub enum Request {
     /// A follower forwards an idempotent proposal to the leader: a command in a session, the opening of a session, or a
     /// metadata command. It rejects a command outside a session with [`Rejection::NotLeader`].
     ///
-    /// Clients may use metadata commands to manage topics and to raise the feature level up to 3. Operators may also
+    /// Clients may use metadata commands to manage topics and to raise the cluster's feature level to at most 3. Operators may also
     /// manage nodes, partition leaders and reassignments.
     Propose(Proposal),
     /// Queries the state machine with a linearizable read. Any node can serve it.
@@ -92,14 +92,14 @@ pub enum Request {
         /// Content of the request.
         ask: PartitionRequest,
     },
-    /// Explains the controller's decisions about a node. Only the Raft leader can serve it.
+    /// Explains the partition controller's decisions about a node. Only the Raft leader can serve it.
     Explain {
         /// ID of the node.
         node: NodeId,
     },
     /// Writes a [flight recording](crate::flight) to a file on the node's host. Only operators and members may send it.
     ///
-    /// A driver with a flight recorder serves this request itself. The node rejects it with
+    /// A driver with a flight recorder serves this request itself. If the request reaches the node, it is rejected with
     /// [`Rejection::NotRecorded`].
     #[doc(alias = "WriteFlight")]
     Record,
@@ -131,7 +131,7 @@ pub enum Reply {
     Unknown,
     /// A session was opened.
     Opened {
-        /// ID of the session.
+        /// ID of the session, which is the index of the log entry that opened it.
         session: LogIndex,
     },
     /// The command's session has expired, or the client has already acknowledged the command's answer.
@@ -194,7 +194,7 @@ pub enum Reply {
     Recorded {
         /// Path of the file on the node's host.
         path: String,
-        /// Number of recorded steps.
+        /// Number of the node's steps in the recording.
         steps: u64,
         /// Length of the file in bytes.
         bytes: u64,
@@ -232,5 +232,5 @@ impl Reply {
     }
 }
 
-/// Approximate number of bytes that describe one member in a status.
+/// Approximate size of one gossip member in a status, in bytes.
 const GOSSIP_MEMBER_BYTES: usize = 64;

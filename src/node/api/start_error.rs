@@ -8,10 +8,10 @@ use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
 use crate::swim;
 
-/// Shortest allowed interval of repeated work.
+/// Minimum of each configured interval or timeout. A shorter one would keep the node in a busy loop.
 pub(in crate::node) const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Maximum length of a rack's name, in bytes. Heartbeats with a longer one are ignored.
+/// Maximum length of a rack's name, in bytes. The controller ignores a heartbeat with a longer name.
 pub(in crate::node) const RACK_BYTES_MAX: usize = 255;
 
 /// The reason why a node cannot start. Its durable state is unchanged.
@@ -71,13 +71,15 @@ pub enum StartError {
     /// The state machine cannot encode its initial state. The value is the reason.
     #[error("the initial state cannot be saved: {0}")]
     InitialState(String),
-    /// The database of a state on disk cannot be used.
+    /// The database in which the state machine keeps its state cannot be used.
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    /// A later generation of the cluster has stopped this node.
+    /// The cluster was recovered or restored without this node.
     #[error(transparent)]
     Superseded(#[from] Superseded),
-    /// The node was set up by `init`, `join` or `restore`. It has neither data nor peers, and must not found another cluster.
+    /// The node has lost its data and has no peers, so starting it would bootstrap a second cluster.
+    ///
+    /// This applies to a node that was set up by the command `init`, `join` or `restore`.
     #[error(
         "this node has lost its data, and would found a second cluster: mount its disk, `join` again with a token, or `restore` \
          a backup; `run --found` creates an empty cluster"
@@ -104,8 +106,11 @@ impl StartError {
             | StartError::StateMachineFailed(_)
             | StartError::InitialState(_)
             | StartError::Snapshot(_) => true,
-            StartError::Database(error) => !matches!(error, DatabaseError::Failed(_)),
-            StartError::Recovery(_) | StartError::SnapshotMissing => false,
+            // A fault of the disk may be transient.
+            StartError::Database(DatabaseError::Failed(_))
+            | StartError::Recovery(_)
+            | StartError::SnapshotMissing => false,
+            StartError::Database(_) => true,
         }
     }
 }

@@ -39,7 +39,7 @@ pub struct Stats {
     pub unknown: u64,
     /// Batches written to the disk.
     pub writes: u64,
-    /// Messages that the durability gate held back until a write was durable.
+    /// Outgoing messages that were delayed until the write on which they depend was durable.
     pub held: u64,
     /// Messages sent.
     pub sent: u64,
@@ -56,7 +56,7 @@ pub struct Stats {
     pub refused: BTreeMap<Refusal, u64>,
 }
 
-/// Omits `VotePromised`, which earlier releases cannot decode and which does not indicate a fault.
+/// Serializes the counts without that of [`Refusal::VotePromised`], which earlier releases cannot decode and which does not indicate a fault.
 fn serialize_compatible_refusals<S: Serializer>(
     refused: &BTreeMap<Refusal, u64>,
     serializer: S,

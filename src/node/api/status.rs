@@ -65,7 +65,7 @@ pub enum NotReady {
         "node {0}, which this node replaces, is still a voter; the leader replaces it after 30 s of silence"
     )]
     PredecessorVotes(NodeId),
-    /// This replaced or removed member still has replicas that this node can take over.
+    /// The replaced or removed member with this ID still has replicas that this node can take over.
     #[error("the replicas of the former node {0} have not all moved yet")]
     TakingOver(NodeId),
     /// The node has replicas, and has not registered with the controller since it started.
@@ -88,7 +88,7 @@ pub enum NotReady {
     /// A node of a later release reported a reason that this release does not know. The value is its message.
     #[error("{0}")]
     Other(String),
-    /// The state machine could not restore the leader's snapshot. The node tries again, at growing intervals.
+    /// The state machine could not restore the leader's snapshot. The node retries with backoff.
     #[error("the state machine cannot restore the leader's snapshot; the node has logged the reason")]
     SnapshotUnreadable,
     /// The leader's snapshot is larger than this node accepts.
@@ -101,7 +101,7 @@ pub enum NotReady {
         /// This node's [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
         limit: u64,
     },
-    /// The node's [database](crate::state_machine::Stored) lacks the state, so the node fetches the state from the leader.
+    /// The node's [database](crate::state_machine::Stored) is incomplete or does not match its log, so the node fetches the state from the leader.
     #[error("{gap}, so the node is fetching the state from a leader; it has received {bytes} bytes")]
     FetchingState {
         /// What is wrong with the database now.
@@ -130,7 +130,7 @@ pub enum NotReady {
         "the node is not in sync for {0} of its partitions, and has copied nothing for 20 s; check their leaders for damaged records"
     )]
     CopyStalled(u64),
-    /// This replaced or removed member still has replicas, and none has been moving for 20 s.
+    /// The replaced or removed member with this ID still has replicas, and none of them has been moving for 20 s.
     #[error("the replicas of the former node {0} have not all moved, and none is moving; see `plan show`")]
     TakeoverStalled(NodeId),
 }
@@ -183,7 +183,7 @@ pub struct Members {
 pub struct MemberStatus {
     /// ID of the member.
     pub node: NodeId,
-    /// Role of the member in the Raft membership.
+    /// Role of the member: voter, learner or outgoing voter.
     pub part: Part,
     /// Address of the member, if known.
     pub address: Option<PeerName>,
@@ -255,7 +255,7 @@ pub struct GossipMember {
     pub address: SocketAddr,
     /// Whether SWIM considers the member alive, suspect or dead, or knows that it has left.
     pub state: swim::State,
-    /// Epoch of the member that the state refers to.
+    /// The member's epoch, an extended SWIM incarnation number, to which `state` refers.
     pub epoch: swim::Epoch,
     /// Time since the state last changed, in whole seconds.
     pub since: Duration,
@@ -294,7 +294,7 @@ pub enum Halt {
         /// Error that the disk reported.
         reason: String,
     },
-    /// Stored records are unreadable. Only earlier versions halt for that. Check the disk, then restart the node.
+    /// Stored records are unreadable. Only earlier releases halt for this reason. Check the disk, then restart the node.
     #[error("stored records cannot be read: {reason}")]
     ReadFailed {
         /// Error that the disk reported.

@@ -1,4 +1,6 @@
 //! The data of an [export](super::exports), and the requests and results with which a client reads it.
+//!
+//! The state is exported as a sequence of [parts](StatePart). Each encoded part is sent in one or more numbered *fragments*.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,23 +12,23 @@ use crate::base::id::{LogIndex, NodeId, Term};
 use crate::formation::FormationState;
 use crate::raft::{CommittedEntries, Entry, Membership, Position};
 
-/// A request of a client about its export. Each one may be repeated.
+/// A request of a client about its export. The client may retry each of them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum ExportRequest {
     /// Begin an export that includes the entry at this index.
     Begin { includes: LogIndex },
-    /// Return the fragment with this number: the last one again, or the next one.
+    /// Return the fragment with this number, which is that of the next fragment or, in a retry, of the previous one.
     Read(u64),
     /// Release the export.
     End,
 }
 
-/// The result of a job, and the answer to the client. Data follows it.
+/// The status of an export job, which is also the answer to the client. It is followed by bytes, called "the data" below.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum ExportResult {
     /// The export has begun. In the answer, the data is a [`Source`].
     Opened,
-    /// The data continues an encoded [`StatePart`].
+    /// The data is the next fragment of an encoded [`StatePart`]. `ends_part` is set in the last fragment of the part.
     Fragment { ends_part: bool },
     /// All parts were read.
     Complete,
@@ -34,29 +36,46 @@ pub(crate) enum ExportResult {
     Released,
     /// The data is the error of the database.
     Failed,
-    /// The job could not do its work, but a later one may.
+    /// The job could not run, or the database was not ready. The client should retry.
     NotNow,
-    /// The job has freed the export. No request waits for it.
+    /// The job has freed the memory of a released export. No client receives this result.
     Dropped,
-    /// The node has taken the view away, because it retained too much. The client gets `Failed`, which all releases know.
+    /// The node has closed the export's view of the database, because the view kept too much disk space from being freed.
+    /// The client gets `Failed` instead, which all releases know.
     Revoked,
+}
+
+/// The result of an export job, with its data.
+#[derive(Clone)]
+pub(in crate::node) struct ExportOutput {
+    pub(in crate::node) result: ExportResult,
+    pub(in crate::node) data: Bytes,
+}
+
+impl ExportOutput {
+    pub(in crate::node) fn without_data(result: ExportResult) -> ExportOutput {
+        ExportOutput { result, data: Bytes::new() }
+    }
 }
 
 /// The node that exports its state, and the extent of that state.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Source {
     pub(crate) node: NodeId,
+    /// The node's record of how it bootstrapped or joined its cluster.
     pub(crate) standing: FormationState,
-    /// Position and members of the snapshot.
+    /// Position of the last entry in the snapshot.
     pub(crate) snapshot: Position,
+    /// The members at the position of the snapshot.
     pub(crate) membership: Membership,
+    /// The node's current Raft term.
     pub(crate) term: Term,
-    /// Last index of the export. It is committed.
+    /// Index of the last exported entry, which is committed.
     pub(crate) last: LogIndex,
     pub(crate) has_database: bool,
 }
 
-/// A part of the state. All parts of one kind come before those of the next kind.
+/// A part of the state. An export sends the parts in the order of these variants.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum StatePart {
     Snapshot(Bytes),
@@ -69,79 +88,89 @@ pub(crate) enum StatePart {
 pub(in crate::node) struct Export {
     snapshot: Bytes,
     entries: Option<CommittedEntries>,
+    /// A consistent view of the database, if the state machine has one.
     database: Option<Archive>,
-    /// The rest of the last encoded part.
+    /// The rest of the current encoded part.
     unsent_bytes: Bytes,
-    /// Number of the next fragment, once the data is pinned.
+    /// Number of the next fragment. `None` until [`pin`](Export::pin) is called.
     next_fragment_number: Option<u64>,
-    /// The fragment before that one, in case the client repeats its request.
-    last_fragment: Option<(ExportResult, Bytes)>,
+    /// The output of the previous read, in case the client retries it.
+    previous_output: Option<ExportOutput>,
 }
 
 impl Export {
-    /// Starts over, with a view of the database and its journal after the snapshot.
+    /// Resets the export, and opens a view of the database's rows and of its journal after `snapshot_index`.
     pub(in crate::node) fn open(
         &mut self,
         database: Option<&DatabaseHandle>,
         snapshot_index: LogIndex,
-    ) -> (ExportResult, Bytes) {
+    ) -> ExportOutput {
         *self = Export::default();
-        match database.map(|database| database.archive_after(snapshot_index)) {
-            Some(Ok(None)) => return (ExportResult::NotNow, Bytes::new()),
-            Some(Err(error)) => return (ExportResult::Failed, error.message.into()),
-            Some(Ok(archive)) => self.database = archive,
-            None => {}
+        if let Some(database) = database {
+            match database.archive_after(snapshot_index) {
+                Ok(Some(archive)) => self.database = Some(archive),
+                // The database is not at the node's position in the log.
+                Ok(None) => return ExportOutput::without_data(ExportResult::NotNow),
+                Err(error) => {
+                    return ExportOutput { result: ExportResult::Failed, data: error.message.into() };
+                }
+            }
         }
-        (ExportResult::Opened, Bytes::new())
+        ExportOutput::without_data(ExportResult::Opened)
     }
 
-    /// Adds the snapshot and the entries that follow it. The export can be read from then on.
+    /// Retains the snapshot and the entries that follow it, even if the node compacts its log. The export can then be read.
     pub(in crate::node) fn pin(&mut self, snapshot: Bytes, entries: CommittedEntries) {
         self.snapshot = snapshot;
         self.entries = Some(entries);
         self.next_fragment_number = Some(0);
     }
 
-    /// Returns a fragment of about `part_bytes` bytes. A part has several only if one entry, row or call is larger.
-    pub(in crate::node) fn read(&mut self, fragment_number: u64, part_bytes: usize) -> (ExportResult, Bytes) {
+    /// Returns the next fragment, or the previous one again. Any other number has the result `Released`.
+    ///
+    /// `part_bytes` is the target size of a part. A part needs several fragments only if a single item in it is much larger.
+    pub(in crate::node) fn read(&mut self, fragment_number: u64, part_bytes: usize) -> ExportOutput {
         if self.next_fragment_number == Some(fragment_number) {
-            let fragment = self.next_fragment(part_bytes).unwrap_or_else(|error| {
+            let output = self.next_fragment(part_bytes).unwrap_or_else(|error| {
                 let is_revoked = self.database.as_ref().is_some_and(Archive::is_dropped);
                 let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
-                (result, error.message.into())
+                ExportOutput { result, data: error.message.into() }
             });
             self.next_fragment_number = Some(fragment_number + 1);
-            self.last_fragment = Some(fragment);
+            self.previous_output = Some(output.clone());
+            return output;
         }
-        let is_latest_fragment = self.next_fragment_number == fragment_number.checked_add(1);
-        match &self.last_fragment {
-            Some(fragment) if is_latest_fragment => fragment.clone(),
-            Some(_) | None => (ExportResult::Released, Bytes::new()),
+        let is_retry = self.next_fragment_number.is_some_and(|next| next > 0 && fragment_number == next - 1);
+        if is_retry && let Some(output) = &self.previous_output {
+            return output.clone();
         }
+        ExportOutput::without_data(ExportResult::Released)
     }
 
-    fn next_fragment(&mut self, part_bytes: usize) -> Result<(ExportResult, Bytes), CallError> {
+    fn next_fragment(&mut self, part_bytes: usize) -> Result<ExportOutput, CallError> {
         if self.unsent_bytes.is_empty() {
             let Some(part) = self.next_part(part_bytes)? else {
-                return Ok((ExportResult::Complete, Bytes::new()));
+                return Ok(ExportOutput::without_data(ExportResult::Complete));
             };
             self.unsent_bytes = codec::encode(&part).into();
         }
-        // The encoding makes a part somewhat larger than its target size, which must not split it.
+        // Encoding adds some overhead to a part. The factor 2 keeps an ordinary part in a single fragment.
         let fragment_bytes_max = 2 * part_bytes;
-        let fragment = self.unsent_bytes.split_to(self.unsent_bytes.len().min(fragment_bytes_max));
-        Ok((ExportResult::Fragment { ends_part: self.unsent_bytes.is_empty() }, fragment))
+        let data = self.unsent_bytes.split_to(self.unsent_bytes.len().min(fragment_bytes_max));
+        let ends_part = self.unsent_bytes.is_empty();
+        Ok(ExportOutput { result: ExportResult::Fragment { ends_part }, data })
     }
 
     fn next_part(&mut self, part_bytes: usize) -> Result<Option<StatePart>, CallError> {
         if !self.snapshot.is_empty() {
-            return Ok(Some(StatePart::Snapshot(
-                self.snapshot.split_to(self.snapshot.len().min(part_bytes)),
-            )));
+            let length = self.snapshot.len().min(part_bytes);
+            return Ok(Some(StatePart::Snapshot(self.snapshot.split_to(length))));
         }
-        // The empty rest would keep the whole buffer alive.
+        // Even an empty slice of the snapshot would keep its whole buffer alive.
         self.snapshot = Bytes::new();
-        if let Some(entries) = self.entries.as_mut().and_then(|entries| entries.take(part_bytes)) {
+        if let Some(unread_entries) = &mut self.entries
+            && let Some(entries) = unread_entries.take(part_bytes)
+        {
             return Ok(Some(StatePart::Entries(entries)));
         }
         self.entries = None;

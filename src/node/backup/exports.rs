@@ -7,9 +7,11 @@
 //! ```
 //!
 //! An export shares its memory with the node, so it begins in one short step and needs no new snapshot. It does not depend on
-//! the node's role, and it outlives log compaction. The view is opened first, so the pinned entries include every command in it.
+//! the node's role, and it outlives log compaction. The view of the database is opened first, so the pinned entries
+//! include every command that the view reflects.
 //!
-//! The pinned data belongs to the jobs. The node keeps only the sessions, and a replay finds the fragments among its inputs.
+//! Only jobs read the pinned data, an [`Export`]. The node's own state has just an [`ExportSession`] for each export, and the
+//! fragments reach the node as job results. So the replay of a flight recording does not need the pinned data.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::data::{Export, ExportRequest, ExportResult, Source};
+use super::data::{Export, ExportOutput, ExportRequest, ExportResult, Source};
 use crate::base::codec;
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::primitives::{lock, to_usize};
@@ -35,11 +37,11 @@ use crate::raft::Position;
 const SESSIONS_MAX: usize = 4;
 /// Time without a request after which an export is released.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time without a request after which a new export may take its place.
+/// Time without a request after which an export may be evicted to make room for a new one.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 /// Size of a part of an export, as a multiple of the chunk size of snapshots (`limits.snapshot_part_bytes`).
 const CHUNKS_PER_PART: u64 = 4;
-/// Maximum size of a part.
+/// Upper bound of the target size of a part.
 const PART_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The exports in progress, by the random ID that each client has chosen.
@@ -48,14 +50,21 @@ pub(in crate::node) struct Exports {
     sessions: SortedMap<u64, ExportSession>,
 }
 
+/// What the node itself tracks about one export. It is unrelated to client sessions.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct ExportSession {
-    /// Position of the node's snapshot before the view was opened.
+    /// Position of the node's snapshot before the view of the database was opened.
     snapshot_position: Position,
     /// Index that the export must include.
     required_index: LogIndex,
     /// The request for which a job is running.
     pending_request: Option<RequestId>,
+    last_used_at: Instant,
+}
+
+/// An export without a pending request.
+struct IdleExport {
+    export_id: u64,
     last_used_at: Instant,
 }
 
@@ -80,24 +89,26 @@ impl Exports {
                 let part_bytes = to_usize(configured_bytes.clamp(1, PART_BYTES_MAX));
                 spawn_job(cx, export_id, move |export| export.read(fragment_number, part_bytes));
             }
-            (ExportRequest::Read(_) | ExportRequest::End, _) => {
+            (ExportRequest::Read(_), None) | (ExportRequest::End, _) => {
                 self.release(cx, export_id);
-                send_result(cx, request_id, export_id, ExportResult::Released, &[]);
+                let no_data = &[];
+                send_result(cx, request_id, export_id, ExportResult::Released, no_data);
             }
         }
     }
 
     fn begin(&mut self, cx: &mut Context, request_id: RequestId, export_id: u64, required_index: LogIndex) {
         if !self.can_admit(export_id)
-            && let Some((last_used_at, idle_export_id)) = self.longest_idle()
-            && last_used_at + EVICTABLE_AFTER <= cx.now
+            && let Some(idle) = self.longest_idle()
+            && idle.last_used_at + EVICTABLE_AFTER <= cx.now
         {
-            self.release(cx, idle_export_id);
+            self.release(cx, idle.export_id);
         }
+        // A node whose database may be incomplete has nothing to export.
         if !self.can_admit(export_id) || cx.lacks_state {
             return cx.reject_request(request_id, Rejection::Busy);
         }
-        let Some(snapshot_position) = cx.snapshot.as_ref().map(|latest_snapshot| latest_snapshot.at) else {
+        let Some(snapshot_position) = cx.snapshot.as_ref().map(|snapshot| snapshot.at) else {
             return cx.reject_request(request_id, Rejection::Busy);
         };
         self.sessions.insert(
@@ -126,6 +137,7 @@ impl Exports {
         result: ExportResult,
         data: &[u8],
     ) {
+        // This job belongs to a released export. A session with the same ID is a new export, and waits for another job.
         if result == ExportResult::Dropped {
             return;
         }
@@ -133,7 +145,7 @@ impl Exports {
         let Some(request_id) = session.pending_request.take() else { return };
         session.last_used_at = cx.now;
         match result {
-            ExportResult::Opened => match pin(cx, export_id, session) {
+            ExportResult::Opened => match pin_snapshot_and_entries(cx, export_id, session) {
                 Some(source) => send_result(cx, request_id, export_id, result, &codec::encode(&source)),
                 None => {
                     self.release(cx, export_id);
@@ -149,26 +161,28 @@ impl Exports {
         }
     }
 
-    /// Returns the time of the last answer and the ID of the export that has been idle for the longest time.
-    fn longest_idle(&self) -> Option<(Instant, u64)> {
+    /// Returns the export that has been idle for the longest time.
+    fn longest_idle(&self) -> Option<IdleExport> {
         self.sessions
             .iter()
             .filter(|(_, session)| session.pending_request.is_none())
-            .map(|(export_id, session)| (session.last_used_at, *export_id))
-            .min()
+            .map(|(&export_id, session)| IdleExport { export_id, last_used_at: session.last_used_at })
+            .min_by_key(|idle| idle.last_used_at)
     }
 
     fn release(&mut self, cx: &mut Context, export_id: u64) {
         if self.sessions.remove(&export_id).is_some() {
             // The job holds the last reference to the data, so a background thread frees it.
-            spawn_job(cx, export_id, |_| (ExportResult::Dropped, Bytes::new()));
+            spawn_job(cx, export_id, |_| ExportOutput::without_data(ExportResult::Dropped));
             cx.jobs.exports.remove(&export_id);
         }
     }
 }
 
-/// Adds the snapshot and the entries to an export. Fails if the node is behind, or if the view may be older than the snapshot.
-fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Source> {
+/// Adds the node's snapshot and the committed entries after it to an opened export.
+///
+/// Returns `None` if the required entry is not committed here yet, or if the view of the database may be older than the snapshot.
+fn pin_snapshot_and_entries(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Source> {
     let raft = cx.raft.as_ref()?;
     let snapshot = cx.snapshot.as_ref()?;
     let is_view_outdated = snapshot.at != session.snapshot_position || cx.lacks_state;
@@ -176,7 +190,8 @@ fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Sour
         return None;
     }
     let entries = raft.committed_after(snapshot.at.index)?;
-    if entries.last() < session.required_index {
+    let last_index = entries.last();
+    if last_index < session.required_index {
         return None;
     }
     let source = Source {
@@ -185,7 +200,7 @@ fn pin(cx: &mut Context, export_id: u64, session: &ExportSession) -> Option<Sour
         snapshot: snapshot.at,
         membership: snapshot.membership.clone(),
         term: raft.standing().term,
-        last: entries.last(),
+        last: last_index,
         has_database: cx.has_database,
     };
     // No job of this export is running, so the lock is free.
@@ -199,38 +214,39 @@ fn send_result(cx: &mut Context, request_id: RequestId, export_id: u64, result: 
     cx.reply(request_id, reply);
 }
 
+/// Runs `work` on the data of an export in a background job. The result arrives in [`Exports::handle_result`].
 fn spawn_job(
     cx: &mut Context,
     export_id: u64,
-    work: impl FnOnce(&mut Export) -> (ExportResult, Bytes) + Send + 'static,
+    work: impl FnOnce(&mut Export) -> ExportOutput + Send + 'static,
 ) {
     let export = Arc::clone(cx.jobs.exports.entry(export_id).or_default());
     let result_if_not_run =
         JobResult::Exported { export_id, result: ExportResult::NotNow, data: Bytes::new() };
     cx.jobs.background.push_back(Work::on_copy(result_if_not_run, move || {
-        let (result, data) = work(&mut lock(&export));
+        let ExportOutput { result, data } = work(&mut lock(&export));
         JobResult::Exported { export_id, result, data }
     }));
 }
 
 impl Part for Exports {
     fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.longest_idle().map(|(last_used_at, _)| last_used_at + IDLE_TIMEOUT)
+        self.longest_idle().map(|idle| idle.last_used_at + IDLE_TIMEOUT)
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        while let Some((last_used_at, export_id)) = self.longest_idle()
-            && last_used_at + IDLE_TIMEOUT <= cx.now
+        while let Some(idle) = self.longest_idle()
+            && idle.last_used_at + IDLE_TIMEOUT <= cx.now
         {
-            self.release(cx, export_id);
+            self.release(cx, idle.export_id);
         }
     }
 
     fn handle_halt(&mut self, cx: &mut Context) {
-        let pending_requests =
-            self.sessions.values_mut().filter_map(|session| session.pending_request.take());
-        for request_id in pending_requests {
-            cx.reject_request(request_id, Rejection::Halted);
+        for session in self.sessions.values_mut() {
+            if let Some(request_id) = session.pending_request.take() {
+                cx.reject_request(request_id, Rejection::Halted);
+            }
         }
     }
 }

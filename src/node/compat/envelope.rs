@@ -1,13 +1,14 @@
-//! The envelope of requests, local inputs and replies: bytes that begin with a mark, in a stale query or in an answer.
+//! The envelope of requests, local inputs and replies: bytes with a magic prefix, in `Request::QueryStale` or `Reply::Answer`.
 //!
-//! The byte after the mark says what follows:
+//! Flight recordings redact user data, so an envelope keeps it apart from the node's own values. The *kind byte* after the prefix
+//! says what the envelope contains:
 //!
-//! | Byte | Content |
+//! | Kind | Content |
 //! |---|---|
-//! | below 250 | a [`Tagged`] value in a request, and any value in a reply; neither contains user data |
+//! | below 250 | a value without user data, whose encoding begins with this byte: [`Tagged`] in a request, any type in a reply |
 //! | 250 to 252 | an [exchange](super::exchange), or its reply |
 //! | 253 | the length of a [`Tagged`] value in one byte, that value, and user data |
-//! | 255 | bytes without user data |
+//! | 255 | raw bytes without user data |
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -29,17 +30,21 @@ use crate::partition::upkeep::UpkeepResult;
 /// The magic prefix of every envelope.
 pub(super) const MAGIC: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
-/// Length of the mark and the kind byte after it.
+/// Length of the magic prefix and the kind byte.
 pub(super) const HEADER_LENGTH: usize = MAGIC.len() + 1;
 
-// The kind bytes of the table above. `EXCHANGE_REPLY` is the reply to an exchange.
+// The kind bytes of the table above.
 pub(super) const EXCHANGE_REPLY: u8 = 250;
 pub(super) const READ_EXCHANGE: u8 = 251;
 pub(super) const WRITE_EXCHANGE: u8 = 252;
 const WITH_DATA: u8 = 253;
 const VERBATIM: u8 = 255;
+/// The kind bytes below this one are the first byte of an encoded value.
+const SPECIAL_KIND_MIN: u8 = EXCHANGE_REPLY;
 
 /// Everything that travels in the envelope of a request: requests to the node, inputs of its driver, and results of its jobs.
+///
+/// Most variants are documented in `NodeRequest`, `LocalInput`, `StoreResult` or `JobResult`, which they encode.
 ///
 /// The position of a variant is its number on the wire. "The data" is the user data that follows the value in an envelope of kind 253.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
@@ -48,25 +53,27 @@ pub(super) enum Tagged {
     Snapshot,
     Enroll(EnrollmentRequest),
     SpaceFreed,
-    /// The executor has completed this many entries or calls.
+    /// The state machine's thread has completed this many log entries or other calls.
     Executed {
         count: usize,
     },
-    /// The hash and the size of an audited state, or `None` if the audit failed.
+    /// The hash and the size of the state for the divergence check, or `None` if the state could not be hashed.
     Audited(Option<(u64, StateSize)>),
-    /// A query on a frozen copy has no answer. The data, if any, is the error of the database.
+    /// A query on an immutable copy of the state has not run, or, if there is data, has failed with that database error.
     NoAnswer,
     AwaitApplied(LogIndex),
-    /// The data is the next request of a state transfer.
+    /// A round of database maintenance has ended, or could not run (`None`). The data is the next request of a state transfer.
     DatabaseMaintained(Option<Report>),
-    /// The data is the chunk.
+    /// The data is a chunk of the database for this peer.
     ChunkRead(NodeId),
     /// The data is the error.
     DatabaseFailed,
+    /// A request about the export with this ID.
     Export(u64, ExportRequest),
     /// The result of a job for the export with this ID. The reply to the client has the same form.
     Exported(u64, ExportResult),
     Upkeep(UpkeepResult),
+    /// The limit in bytes per second.
     ScrubRate(u64),
     Policy,
     ChangePolicy(access::Change),
@@ -75,18 +82,23 @@ pub(super) enum Tagged {
     /// No longer in use. Release 0.1.3 rejects it.
     Reserved,
     Priority(u8),
+    /// Like `Audited`, for a state whose hash cannot be compared between nodes.
     AuditedWithoutHash(StateSize),
     Lineage,
-    /// Like `DatabaseMaintained`, after a round that has measured something.
+    /// Like `DatabaseMaintained`, after a round that has also measured the disk usage.
     DatabaseMeasured(Report, Resources),
     /// The data is the error.
     DatabaseUnreadable(DatabaseReader),
     EndSessions(Termination),
     Access(AccessQuery),
     PeerLineage(Option<Lineage>),
+    /// The controller's search for a reassignment plan has ended.
     RepairsFound(Repairs),
+    /// Asks for the partition reassignments.
     Moves,
+    /// Changes the replication factor of a topic.
     SetFactor(FactorChange),
+    /// Asks for the size of the hash ring.
     VirtualNodes,
 }
 
@@ -98,11 +110,11 @@ pub(super) struct StateSize {
 }
 
 impl Tagged {
-    /// Returns the value in an envelope without data, unless it is of a later release.
+    /// Decodes an envelope without user data. Returns `None` for other bytes, and for a variant of a later release.
     pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
-        // The codec could also read a byte from 250 on as the start of a variant's number. An envelope must have only one
-        // meaning, or the server could count a request as one kind and the node serve it as another.
-        if kind(bytes)? >= EXCHANGE_REPLY {
+        // The codec would accept a special kind byte as the start of a multi-byte variant number. An envelope must have only one
+        // meaning, or the server could classify a request as one thing while the node serves it as another.
+        if kind(bytes)? >= SPECIAL_KIND_MIN {
             return None;
         }
         codec::decode_borrowed(&bytes[MAGIC.len()..]).ok()
@@ -115,8 +127,8 @@ impl Tagged {
     }
 
     pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
-        let (head, data) = split(bytes);
-        let [WITH_DATA, _length, value @ ..] = head.strip_prefix(MAGIC)? else { return None };
+        let (framing, data) = split(bytes);
+        let [WITH_DATA, _length, value @ ..] = framing.strip_prefix(MAGIC)? else { return None };
         Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
     }
 }
@@ -125,7 +137,7 @@ pub(super) fn is_envelope(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-/// Returns the byte after the mark.
+/// Returns the kind byte, or `None` if the bytes are no envelope.
 pub(super) fn kind(bytes: &[u8]) -> Option<u8> {
     bytes.strip_prefix(MAGIC)?.first().copied()
 }
@@ -139,10 +151,11 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 
 /// Decodes the result of [`encode`], and ignores what a later release has appended.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::decode_prefix(bytes.strip_prefix(MAGIC)?).ok().map(|(value, _)| value)
+    let (value, _length) = codec::decode_prefix(bytes.strip_prefix(MAGIC)?).ok()?;
+    Some(value)
 }
 
-/// Marks bytes without user data, so that flight recordings keep them unchanged.
+/// Wraps raw bytes that contain no user data, so that flight recordings keep them unchanged.
 pub(super) fn encode_verbatim(bytes: &[u8]) -> Bytes {
     [&MAGIC[..], &[VERBATIM], bytes].concat().into()
 }
@@ -151,16 +164,18 @@ pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
     if kind(bytes) == Some(VERBATIM) { Some(bytes.slice(HEADER_LENGTH..)) } else { None }
 }
 
-/// Splits a query or an answer into the part that the node reads, and the user data after it.
+/// Splits a query or an answer into the node's own bytes and the user data after them.
 pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
-    let head_length = match bytes.strip_prefix(MAGIC) {
+    let user_data_start = match bytes.strip_prefix(MAGIC) {
+        // Without an envelope, everything is user data.
         None => 0,
         Some([WITH_DATA, value_length, ..]) => {
-            // The header, the byte with the length, and the value.
-            (HEADER_LENGTH + 1 + usize::from(*value_length)).min(bytes.len())
+            // The value follows the header and its length byte. A truncated envelope has no user data.
+            let value_end = HEADER_LENGTH + 1 + usize::from(*value_length);
+            value_end.min(bytes.len())
         }
-        Some([EXCHANGE_REPLY..=WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
+        Some([EXCHANGE_REPLY | READ_EXCHANGE | WRITE_EXCHANGE, ..]) => HEADER_LENGTH,
         Some(_) => bytes.len(),
     };
-    bytes.split_at(head_length)
+    bytes.split_at(user_data_start)
 }

@@ -1,4 +1,6 @@
-//! An [exchange](crate::partition::replicas::exchange) travels as a stale query, and its reply as an answer.
+//! Encodes an [exchange](crate::partition::replicas::exchange) as a `Request::QueryStale`, and its reply as a `Reply::Answer`.
+//!
+//! An [`Exchange`] is a batch of produce or fetch requests, called *questions*, for any number of partitions. [`Exchanged`] is its reply.
 
 use core::time::Duration;
 
@@ -14,8 +16,10 @@ use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 
-/// Value of the field `applied` in a reply that contains a denial. All other replies have 0, so the audit log need not decode them.
-const DENIAL_FLAG: LogIndex = LogIndex::new(1);
+// The reply to an exchange has no applied index, so the field `applied` is a flag: whether access control has denied one of the
+// questions. The audit log decodes only the replies with a denial.
+const HAS_DENIAL: LogIndex = LogIndex::new(1);
+const HAS_NO_DENIAL: LogIndex = LogIndex::new(0);
 
 fn encode(kind: u8, value: &impl Serialize) -> Bytes {
     let mut bytes = Vec::with_capacity(HEADER_LENGTH + codec::encoded_length(value));
@@ -25,6 +29,7 @@ fn encode(kind: u8, value: &impl Serialize) -> Bytes {
     bytes.into()
 }
 
+/// Decodes the content of an envelope whose kind byte the caller has checked.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode_borrowed(&bytes[HEADER_LENGTH..]).ok()
 }
@@ -42,7 +47,7 @@ pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
     Some((direction(query)?, decode(query)?))
 }
 
-/// Encodes an exchange or its reply once more, so that an active [redaction](crate::payload) replaces its records.
+/// Decodes and re-encodes an exchange or its reply, so that an active [redaction](crate::payload) replaces its records.
 pub(super) fn encode_redacted(bytes: &[u8]) -> Option<Bytes> {
     match envelope::kind(bytes)? {
         EXCHANGE_REPLY => Some(encode(EXCHANGE_REPLY, &decode::<Exchanged>(bytes)?)),
@@ -60,7 +65,9 @@ impl Request {
         Request::QueryStale { query: encode(kind, exchange) }
     }
 
-    /// Returns an exchange with one partition request. The node waits up to one second for its answer.
+    /// Creates an exchange with a single question, in the exchange session with this random ID.
+    ///
+    /// The node waits up to one second for the answer.
     #[doc(hidden)]
     #[must_use]
     pub fn exchange_of(
@@ -70,7 +77,7 @@ impl Request {
         question: Question,
     ) -> Request {
         let direction = if question.is_of_producer() { Direction::Write } else { Direction::Read };
-        // The tag only matches an answer to its question.
+        // A tag correlates an answer with its question, so any value will do for a single question.
         let tag = 1;
         let questions = vec![(tag, Addressed { partition, epoch, question })];
         let reply_bytes_max = 1024 * 1024;
@@ -86,13 +93,13 @@ impl Request {
         decode_request(query).map(|(_, exchange)| exchange)
     }
 
-    /// Returns whether this request concerns the records of partitions. A transport can give these a lane of their own.
+    /// Returns whether this is a request to partitions, such as a produce or a fetch. A transport can give these a stream of their own.
     #[must_use]
     pub fn is_of_records(&self) -> bool {
         self.direction().is_some()
     }
 
-    /// Returns the direction of the records, if this request concerns any. It decodes nothing, so a transport can afford it.
+    /// Returns whether a request to partitions writes or reads, or `None` for any other request. It is cheap, because it decodes nothing.
     pub(crate) fn direction(&self) -> Option<Direction> {
         if let Request::Ask { ask: partition_request, .. } = self {
             let is_write = matches!(partition_request, PartitionRequest::Produce(_));
@@ -109,23 +116,25 @@ impl Reply {
             .answers
             .iter()
             .any(|(_, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
-        let applied = if has_denial { DENIAL_FLAG } else { LogIndex::default() };
+        let applied = if has_denial { HAS_DENIAL } else { HAS_NO_DENIAL };
         Reply::Answer { applied, answer: encode(EXCHANGE_REPLY, exchanged) }
     }
 
-    /// Returns the reason for the first question of an exchange that was denied, if there is one.
+    /// Returns the reason for the first denial in the reply to an exchange, if there is one.
     #[cfg(feature = "driver-core")]
     pub(crate) fn denied_question(&self) -> Option<String> {
-        if !matches!(self, Reply::Answer { applied: DENIAL_FLAG, .. }) {
+        if !matches!(self, Reply::Answer { applied: HAS_DENIAL, .. }) {
             return None;
         }
-        self.exchanged()?.answers.into_iter().find_map(|(_, answer)| match answer {
-            Err(PartitionRequestError::Denied(reason)) => Some(reason),
-            Ok(_) | Err(_) => None,
-        })
+        for (_tag, answer) in self.exchanged()?.answers {
+            if let Err(PartitionRequestError::Denied(reason)) = answer {
+                return Some(reason);
+            }
+        }
+        None
     }
 
-    /// Returns whether this is the answer of a partition, like [`Request::is_of_records`] for a request.
+    /// Returns whether this is the reply to a request to partitions: see [`Request::is_of_records`].
     #[must_use]
     pub fn is_of_records(&self) -> bool {
         matches!(self, Reply::Told(_)) || self.is_exchanged()

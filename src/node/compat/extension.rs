@@ -1,7 +1,8 @@
-//! The envelope of messages: an unsolicited response to a forwarded proposal, with a log entry for each extension.
+//! Extensions: the peer messages that [`Message`](crate::node::Message) has no variant for.
 //!
-//! The call ID in the response is the sender's own, so the recipient cannot be waiting for it. A release that does not know an
-//! extension drops the message, whereas it would close the stream on an unknown variant of a message.
+//! Extensions travel in an unsolicited `Message::Forwarded`, whose reply has one log entry for each of them. The call ID in that
+//! message is the sender's own, so the recipient cannot be waiting for it. A release that does not know an extension drops the
+//! message, whereas it would close the stream on an unknown variant of `Message`.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,12 @@ use crate::node::protocol::message::{Greeting, HashPoll, Sighting};
 use crate::partition::controller::{DiskQuery, DiskReport};
 use crate::partition::replicas::message::OutOfRangeResponse;
 
-// An extension is encoded like a log entry of one of these two kinds.
+// An extension is encoded like a log entry: the entry type, a timestamp, and the fields. These are the two entry types in use.
 const MEMBER_RECORD_ENTRY: u32 = 3;
 const CONTROL_ENTRY: u32 = 6;
 
-// Kinds of control entries that are only extensions. Number new ones from 64, apart from the kinds that enter a log.
+// The first field of a control entry is its subtype. These subtypes are used only by extensions. Give a new one the next number
+// from 64 on, so that it cannot collide with the subtypes in the Raft log.
 const INTRODUCTION: u32 = 3;
 const BEHIND: u32 = 7;
 const INITIAL_STATE: u32 = 8;
@@ -43,39 +45,51 @@ const UNREACHED: u32 = 74;
 const DISK_QUERY: u32 = 75;
 const DISK_REPORT: u32 = 76;
 
-/// A message, or a part of one. [`PeerMessage`](crate::node::protocol::message::PeerMessage) documents the variants that it shares.
+/// A peer message, or a part of one. [`PeerMessage`](crate::node::protocol::message::PeerMessage) has the details of most variants.
 ///
-/// Mark a field with user data as [`payload`](crate::payload) describes.
+/// A field with user data needs a serde attribute of [`payload`](crate::payload), so that flight recordings redact it.
 #[derive(Debug, PartialEq)]
 pub(super) enum Extension {
+    /// The name and the supported versions of the sender's state machine.
     Introduction {
         rules: Rules,
         wants_reply: bool,
     },
     /// The hash of the sender's initial state, which follows an introduction. Releases that do not know it read only the first extension.
     InitialState(u64),
+    /// The sender's state machine lags behind the commit index.
     Behind,
+    /// The sender's eligibility to lead.
     Fitness(Fitness),
+    /// The handshake in which two nodes exchange their lineages: the IDs and generations of their clusters.
     Greeting(Box<Greeting>),
+    /// The sender halts, because it has learned of this later generation of its cluster.
     Superseded(Lineage),
     /// The lineage of the sender. The encoded message that it applies to can follow.
     SenderLineage(Lineage),
     DiskQuery(DiskQuery),
     DiskReport(DiskReport),
     OutOfRangeResponse(OutOfRangeResponse),
+    /// Split brain: `node` leads an older cluster of the same name. If `is_final`, this holds until a restart.
     OlderCluster {
         node: NodeId,
         is_final: bool,
     },
+    /// Split brain: for how long the sender's cluster has had a leader, with the sender's ID and member record.
     ClusterAge {
         time: ClusterTime,
         node: NodeId,
         listing: Listing,
     },
+    /// Split brain: both clusters count as equally old.
     EqualAges,
+    /// The length in bytes of the longest command that the sender's full disk has space for, or `None` for no limit.
     CommandLimit(Option<u64>),
+    /// The recent hashes of the sender's state machine, for the divergence check.
     HashPoll(HashPoll),
+    /// What the sender knows about a later generation of its cluster.
     Sighting(Box<Sighting>),
+    /// The members that do not respond to the sender.
     Unreached(BTreeSet<NodeId>),
 }
 
@@ -107,50 +121,53 @@ impl Extension {
     }
 
     pub(super) fn decode(mut entry: &[u8]) -> Option<Extension> {
-        let (kind, time): (u32, ClusterTime) = decode_next(&mut entry)?;
-        let extension = match kind {
+        let (entry_type, time): (u32, ClusterTime) = decode_next(&mut entry)?;
+        let extension = match entry_type {
             MEMBER_RECORD_ENTRY => Extension::ClusterAge {
                 time,
                 node: decode_next(&mut entry)?,
                 listing: decode_next(&mut entry)?,
             },
-            // An extension has no timestamp, unlike a control entry in the log.
-            CONTROL_ENTRY if time == ClusterTime::default() => match decode_next(&mut entry)? {
-                INTRODUCTION => Extension::Introduction {
-                    rules: decode_next(&mut entry)?,
-                    wants_reply: decode_next(&mut entry)?,
-                },
-                INITIAL_STATE => Extension::InitialState(decode_next(&mut entry)?),
-                BEHIND => Extension::Behind,
-                FITNESS => Extension::Fitness(decode_next(&mut entry)?),
-                GREETING => Extension::Greeting(decode_next(&mut entry)?),
-                SUPERSEDED => Extension::Superseded(decode_next(&mut entry)?),
-                SENDER_LINEAGE => Extension::SenderLineage(decode_next(&mut entry)?),
-                OUT_OF_RANGE_RESPONSE => Extension::OutOfRangeResponse(decode_next(&mut entry)?),
-                DISK_QUERY => Extension::DiskQuery(decode_next(&mut entry)?),
-                DISK_REPORT => Extension::DiskReport(decode_next(&mut entry)?),
-                EQUAL_AGES => Extension::EqualAges,
-                COMMAND_LIMIT => Extension::CommandLimit(decode_next(&mut entry)?),
-                HASH_POLL => Extension::HashPoll(decode_next(&mut entry)?),
-                SIGHTING => Extension::Sighting(decode_next(&mut entry)?),
-                UNREACHED => Extension::Unreached(decode_next(&mut entry)?),
-                OLDER_CLUSTER => Extension::OlderCluster {
-                    node: decode_next(&mut entry)?,
-                    is_final: decode_next(&mut entry)?,
-                },
-                _ => return None,
-            },
+            // The timestamp of an extension is zero, unlike that of a control entry in the log.
+            CONTROL_ENTRY if time == ClusterTime::default() => decode_control(&mut entry)?,
             _ => return None,
         };
-        entry.is_empty().then_some(extension)
+        let has_trailing_bytes = !entry.is_empty();
+        if has_trailing_bytes { None } else { Some(extension) }
     }
 }
 
-fn encode_control(kind: u32, fields: &impl Serialize) -> Bytes {
-    codec::encode(&(CONTROL_ENTRY, ClusterTime::default(), kind, fields)).into()
+fn encode_control(subtype: u32, fields: &impl Serialize) -> Bytes {
+    codec::encode(&(CONTROL_ENTRY, ClusterTime::default(), subtype, fields)).into()
 }
 
-/// Decodes the next value, and removes its bytes.
+/// Decodes the subtype and the fields of a control entry, and advances `bytes` past them.
+fn decode_control(bytes: &mut &[u8]) -> Option<Extension> {
+    let subtype: u32 = decode_next(bytes)?;
+    Some(match subtype {
+        INTRODUCTION => {
+            Extension::Introduction { rules: decode_next(bytes)?, wants_reply: decode_next(bytes)? }
+        }
+        INITIAL_STATE => Extension::InitialState(decode_next(bytes)?),
+        BEHIND => Extension::Behind,
+        FITNESS => Extension::Fitness(decode_next(bytes)?),
+        GREETING => Extension::Greeting(decode_next(bytes)?),
+        SUPERSEDED => Extension::Superseded(decode_next(bytes)?),
+        SENDER_LINEAGE => Extension::SenderLineage(decode_next(bytes)?),
+        OUT_OF_RANGE_RESPONSE => Extension::OutOfRangeResponse(decode_next(bytes)?),
+        DISK_QUERY => Extension::DiskQuery(decode_next(bytes)?),
+        DISK_REPORT => Extension::DiskReport(decode_next(bytes)?),
+        EQUAL_AGES => Extension::EqualAges,
+        COMMAND_LIMIT => Extension::CommandLimit(decode_next(bytes)?),
+        HASH_POLL => Extension::HashPoll(decode_next(bytes)?),
+        SIGHTING => Extension::Sighting(decode_next(bytes)?),
+        UNREACHED => Extension::Unreached(decode_next(bytes)?),
+        OLDER_CLUSTER => Extension::OlderCluster { node: decode_next(bytes)?, is_final: decode_next(bytes)? },
+        _ => return None,
+    })
+}
+
+/// Decodes the next value, and advances `bytes` past it.
 fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     let (value, length) = codec::decode_prefix(bytes).ok()?;
     *bytes = &bytes[length..];

@@ -1,6 +1,7 @@
-//! Grants of later feature levels follow the reply that earlier releases decode, because those ignore trailing bytes.
+//! Encodes the grants of an access policy so that earlier releases can decode those that they know.
 //!
-//! Release 0.1.3 cannot decode exact grants, and 0.1.4 cannot decode grants for producing. Each lists a policy without them.
+//! Release 0.1.3 cannot decode *exact grants*, which need the feature level [`ACCESS_CHANGES`]. Release 0.1.4 cannot decode
+//! *produce grants*, which need [`PRODUCE_GRANTS`]. Both ignore trailing bytes, so these grants are appended to the reply.
 
 use bytes::Bytes;
 
@@ -11,18 +12,20 @@ use crate::node::Reply;
 use crate::node::protocol::request::AccessAnswer;
 
 pub(super) fn encode_policy(policy: &Policy) -> Bytes {
-    let mut policy = policy.clone();
-    let produce_grants = policy.split_off(PRODUCE_GRANTS);
-    let exact_grants = policy.split_off(ACCESS_CHANGES);
+    let mut base_policy = policy.clone();
+    // Each call removes the grants that need at least the given feature level, and returns the changes that add them.
+    let produce_grants = base_policy.split_off(PRODUCE_GRANTS);
+    let exact_grants = base_policy.split_off(ACCESS_CHANGES);
     if !produce_grants.is_empty() {
-        envelope::encode(&(policy, exact_grants, produce_grants))
+        envelope::encode(&(base_policy, exact_grants, produce_grants))
     } else if !exact_grants.is_empty() {
-        envelope::encode(&(policy, exact_grants))
+        envelope::encode(&(base_policy, exact_grants))
     } else {
-        envelope::encode(&policy)
+        envelope::encode(&base_policy)
     }
 }
 
+/// Encodes an answer. If it lists the caller's grants, the produce grants are appended separately.
 pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
     let AccessAnswer::OwnGrants(Some(grants)) = answer else { return envelope::encode(answer) };
     let (lower_level_grants, produce_grants): (Vec<Grant>, Vec<Grant>) =
@@ -36,7 +39,7 @@ pub(super) fn encode_answer(answer: &AccessAnswer) -> Bytes {
 impl Reply {
     /// Decodes the result of [`encode_policy`].
     pub(in crate::node) fn decode_policy(&self) -> Option<Policy> {
-        // Decoding ignores trailing bytes, so the longest form comes first.
+        // Decoding ignores trailing bytes, so the longest form must be tried first. `join` reverses `split_off`.
         if let Some((mut policy, exact_grants, produce_grants)) =
             self.node_answer::<(Policy, Vec<Change>, Vec<Change>)>()
         {

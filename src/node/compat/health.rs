@@ -15,27 +15,42 @@ use crate::{
 pub(super) struct Fields(Vec<Vec<u8>>);
 
 impl Fields {
-    fn with(mut self, value: &impl Serialize) -> Fields {
-        self.0.push(codec::encode(value));
-        self
+    fn with(self, value: &impl Serialize) -> Fields {
+        let Fields(mut encoded_fields) = self;
+        encoded_fields.push(codec::encode(value));
+        Fields(encoded_fields)
+    }
+}
+
+/// Decodes [`Fields`] in the order in which they were added.
+#[cfg(any(test, feature = "storage"))]
+struct FieldReader<'a> {
+    unread_fields: core::slice::Iter<'a, Vec<u8>>,
+}
+
+#[cfg(any(test, feature = "storage"))]
+impl<'a> FieldReader<'a> {
+    fn new(Fields(encoded_fields): &'a Fields) -> FieldReader<'a> {
+        FieldReader { unread_fields: encoded_fields.iter() }
     }
 
-    /// Returns a field; `None` if the writer did not have it yet, or used a variant that this version lacks.
-    #[cfg(any(test, feature = "storage"))]
-    fn field<T: serde::de::DeserializeOwned>(&self, position: usize) -> Option<T> {
-        codec::decode(self.0.get(position)?).ok()
+    /// Consumes the next field. Returns `None` if the writer's release lacks the field, or this release lacks its variant.
+    fn read<T: serde::de::DeserializeOwned>(&mut self) -> Option<T> {
+        codec::decode(self.unread_fields.next()?).ok()
     }
 }
 
 impl Health {
-    /// Decodes the reply to a request for the health; `None` if the node runs an earlier version, or has rejected the request
-    /// for a reason that says nothing about its health.
+    /// Decodes the reply to a request for the health.
+    ///
+    /// Returns `None` if the node's release does not know the request, or if the node has rejected the request for a reason that
+    /// says nothing about its health.
     #[cfg(any(test, feature = "storage"))]
     pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
         // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
+            // These are the three mandatory fields. The text is not needed, because this release knows the reason.
             let ready = Err::<(), _>(NotReady::NoCluster);
-            // A reader needs the text only if it does not know the reason.
             let no_ready_text = ();
             let unreadable_state = None::<LogIndex>;
             return Health::from_fields(
@@ -75,35 +90,53 @@ impl Health {
         }
     }
 
-    /// Reverses [`to_fields`](Health::to_fields), whose order gives each field its number.
+    /// Reverses [`to_fields`](Health::to_fields), and must read the fields in the same order.
     ///
-    /// The fields from number 3 on have their default value if the writer is an earlier release.
+    /// The fields after `unreadable_state` have their default value if the writer is an earlier release.
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Health> {
-        let ready_from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
-        // A problem has two fields: its value and its text.
-        let decode_problem =
-            |problem: Fields| problem.field(0).or_else(|| problem.field(1).map(Problem::Other));
-        let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
+        let mut reader = FieldReader::new(fields);
+        let ready: Option<Result<(), NotReady>> = reader.read();
+        let ready_text: Option<Result<(), String>> = reader.read();
+        let ready = match ready {
+            Some(ready) => ready,
+            None => ready_text?.map_err(NotReady::Other),
+        };
         Some(Health {
-            ready: fields.field(0).or_else(ready_from_text)?,
-            unreadable_state: fields.field(2)?,
-            apply_lag: fields.field(3).unwrap_or_default(),
-            state_bytes: fields.field(4).unwrap_or_default(),
-            is_state_near_limit: fields.field(5).unwrap_or_default(),
-            state_bytes_fetched: fields.field(6).unwrap_or_default(),
-            state_bytes_sent: fields.field(7).unwrap_or_default(),
-            problems: problems.into_iter().filter_map(decode_problem).collect(),
-            write_time: fields.field(9).unwrap_or_default(),
-            pending_joins: fields.field(10).unwrap_or_default(),
-            integrity: fields.field(11).unwrap_or_default(),
-            unfitness: fields.field(12).unwrap_or_default(),
-            priority: fields.field(13).unwrap_or_default(),
-            lineage: fields.field(14).unwrap_or_default(),
-            database: fields.field(15).unwrap_or_default(),
-            vitals: fields.field(16).and_then(|fields| Vitals::from_fields(&fields)),
+            ready,
+            unreadable_state: reader.read()?,
+            apply_lag: reader.read().unwrap_or_default(),
+            state_bytes: reader.read().unwrap_or_default(),
+            is_state_near_limit: reader.read().unwrap_or_default(),
+            state_bytes_fetched: reader.read().unwrap_or_default(),
+            state_bytes_sent: reader.read().unwrap_or_default(),
+            problems: reader
+                .read::<Vec<Fields>>()
+                .unwrap_or_default()
+                .iter()
+                .filter_map(decode_problem)
+                .collect(),
+            write_time: reader.read().unwrap_or_default(),
+            pending_joins: reader.read().unwrap_or_default(),
+            integrity: reader.read().unwrap_or_default(),
+            unfitness: reader.read().unwrap_or_default(),
+            priority: reader.read().unwrap_or_default(),
+            lineage: reader.read().unwrap_or_default(),
+            database: reader.read().unwrap_or_default(),
+            vitals: reader.read().and_then(|vitals_fields| Vitals::from_fields(&vitals_fields)),
         })
     }
+}
+
+/// Decodes a problem from its value, or from its text if this release does not know the variant.
+#[cfg(any(test, feature = "storage"))]
+fn decode_problem(fields: &Fields) -> Option<Problem> {
+    let mut reader = FieldReader::new(fields);
+    if let Some(problem) = reader.read() {
+        return Some(problem);
+    }
+    let text = reader.read()?;
+    Some(Problem::Other(text))
 }
 
 impl Vitals {
@@ -127,32 +160,34 @@ impl Vitals {
             .with(&self.uptime)
     }
 
+    /// Reverses [`to_fields`](Vitals::to_fields), and must read the fields in the same order.
     #[cfg(any(test, feature = "storage"))]
     fn from_fields(fields: &Fields) -> Option<Vitals> {
+        let mut reader = FieldReader::new(fields);
         Some(Vitals {
-            release: fields.field(0)?,
-            wall_clock: fields.field(1)?,
-            requests_per_second: fields.field(2)?,
-            commit_p99: fields.field(3)?,
-            read_p99: fields.field(4)?,
-            produce_p99: fields.field(5)?,
-            sync_p99: fields.field(6)?,
-            disk_used_bytes: fields.field(7)?,
-            disk_free_bytes: fields.field(8)?,
-            is_disk_full: fields.field(9)?,
-            certificate_expires: fields.field(10)?,
-            certificate_error: fields.field(11)?,
-            caller_expires: fields.field(12)?,
-            duplicate_id: fields.field(13)?,
-            raft_violation: fields.field(14)?,
-            uptime: fields.field(15)?,
+            release: reader.read()?,
+            wall_clock: reader.read()?,
+            requests_per_second: reader.read()?,
+            commit_p99: reader.read()?,
+            read_p99: reader.read()?,
+            produce_p99: reader.read()?,
+            sync_p99: reader.read()?,
+            disk_used_bytes: reader.read()?,
+            disk_free_bytes: reader.read()?,
+            is_disk_full: reader.read()?,
+            certificate_expires: reader.read()?,
+            certificate_error: reader.read()?,
+            caller_expires: reader.read()?,
+            duplicate_id: reader.read()?,
+            raft_violation: reader.read()?,
+            uptime: reader.read()?,
         })
     }
 }
 
 #[cfg(feature = "driver-core")]
 impl Reply {
-    /// Adds the vitals to the reply to a request for the health.
+    /// Appends the vitals as the last field, if this is the reply to a request for the health.
     pub(crate) fn add_vitals(&mut self, vitals: &Vitals) {
         if let Some((status, fields)) = self.node_answer::<(MachineStatus, Fields)>()
             && let Reply::Answer { answer, .. } = self
@@ -173,8 +208,10 @@ mod tests {
     fn an_unknown_field_does_not_hide_the_others() {
         let fields = Fields::default().with(&200_u32).with(&true);
         let fields: Fields = codec::decode(&codec::encode(&fields)).unwrap();
-        assert_eq!(fields.field::<Problem>(0), None);
-        assert_eq!((fields.field(1), fields.field::<bool>(2)), (Some(true), None));
+        let mut reader = FieldReader::new(&fields);
+        assert_eq!(reader.read::<Problem>(), None);
+        assert_eq!(reader.read(), Some(true));
+        assert_eq!(reader.read::<bool>(), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decodes an [`Input`], and encodes the inputs of a driver that it has no variant for.
+//! Decodes an [`Input`], and encodes the inputs of a driver that `Input` has no variant for.
 
 use super::envelope::{self, Tagged};
 use super::{ids, job, lineage};
@@ -10,8 +10,8 @@ use crate::node::protocol::{Incoming, LocalInput, Requester, StoreResult};
 use crate::node::{Caller, Input, Lineage, Request};
 use crate::partition::upkeep::UpkeepResult;
 
-// An input of the driver travels like the result of a job: as a request whose ID contains a job number. These numbers are
-// reserved for three such inputs.
+// An input of the driver travels like the result of a job: as a request whose ID contains a job number. The highest
+// job numbers are reserved for these inputs. `JobId::new` truncates them to 62 bits.
 const UPKEEP_JOB: u64 = u64::MAX;
 const SENDER_JOB: u64 = u64::MAX - 1;
 const PEER_LINEAGE_JOB: u64 = u64::MAX - 2;
@@ -47,7 +47,7 @@ pub(in crate::node) fn decode(input: Input, this_node: NodeId) -> Incoming {
     }
 }
 
-/// Decodes a request with an ID that no driver assigns to a caller.
+/// Decodes a request with the ID of a job: the result of a job, or an input of the driver. Returns `None` if it is neither.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other value is an input of the driver")]
 fn decode_internal_request(
     job_id: JobId,
@@ -55,6 +55,7 @@ fn decode_internal_request(
     request: &Request,
     this_node: NodeId,
 ) -> Option<Incoming> {
+    // `Input::sender` has the role of that sender in `from`. All other internal requests come from the node itself.
     if let Some(sender) = decode_sender(job_id, request) {
         return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
@@ -81,7 +82,8 @@ fn decode_sender(job_id: JobId, request: &Request) -> Option<Sender> {
     if job_id != JobId::new(SENDER_JOB) {
         return None;
     }
-    if let Tagged::Sender(sender) = decode_tagged(request)? { Some(sender) } else { None }
+    let Tagged::Sender(sender) = decode_tagged(request)? else { return None };
+    Some(sender)
 }
 
 fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
@@ -92,19 +94,22 @@ fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
     }
 }
 
-/// Encodes [`StoreResult::SpaceFreed`].
+/// Creates the input that tells `node` that its full disk has free space again: [`StoreResult::SpaceFreed`].
 pub(crate) fn room_is_back(node: NodeId, now: Instant) -> Input {
+    // Decoding ignores this job ID, so the current time serves as one.
     encode(JobId::at(now), Caller::Node(node), &Tagged::SpaceFreed)
 }
 
 impl Input {
-    /// Creates the input that reports the result of the task of [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) to `node`.
+    /// Creates the input that reports the result of a storage maintenance task to `node`.
+    ///
+    /// [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) returns these tasks.
     #[must_use]
     pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {
         encode(JobId::new(UPKEEP_JOB), Caller::Node(node), &Tagged::Upkeep(result))
     }
 
-    /// Creates the input that tells a node the name and the certificate behind the following requests.
+    /// Creates the input that tells a node the authenticated name and certificate of the caller of the following requests.
     ///
     /// It applies to each [`Input::Request`] whose caller has the role of `sender`, until the next such input. It has
     /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
@@ -115,14 +120,15 @@ impl Input {
 
     /// Creates the input that tells `node` the lineage of the senders of the following messages, until the next such input.
     ///
-    /// A transport that carries [`Message`](crate::node::Message)s needs it to tell a member from a node of another cluster with
-    /// the same ID. An [`OpaqueMessage`](crate::node::OpaqueMessage) has the lineage itself.
+    /// A lineage is the ID and the generation of a cluster. A transport that carries [`Message`](crate::node::Message)s must pass
+    /// this input, so that the node can distinguish a member from a node of another cluster with the same node ID. An
+    /// [`OpaqueMessage`](crate::node::OpaqueMessage) contains the lineage already.
     #[must_use]
     pub fn peer_lineage(node: NodeId, lineage: Option<Lineage>) -> Input {
         encode(JobId::new(PEER_LINEAGE_JOB), Caller::Node(node), &Tagged::PeerLineage(lineage))
     }
 
-    /// Returns the sender that this input announces.
+    /// Returns the sender if this input was created by [`Input::sender`].
     #[must_use]
     pub fn announced_sender(&self) -> Option<Sender> {
         let Input::Request { id, request, .. } = self else { return None };

@@ -1,6 +1,7 @@
 //! The result of a job travels as a request of the node to itself, so observers and flight recordings see an ordinary input.
 //!
-//! The answer of a query travels as a query, and the message of its panic as a command. Both may contain user data, and a
+//! Most results travel in an [`envelope`]. The exceptions are two outcomes of a query on an immutable ("frozen") copy of the state:
+//! its answer travels as a `Request::Query`, and its panic message as a proposed command. Both may contain user data, and a flight
 //! recording redacts the bytes of these two requests.
 
 use bytes::Bytes;
@@ -13,50 +14,56 @@ use crate::cluster_state::session::Proposal;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
 use crate::node::{Caller, Input, Request};
 
-/// Encodes the result of a job of this node.
+// Placeholder IDs. The node needs no ID for a kind of job of which only one runs at a time.
+const EXECUTOR_JOB: u64 = 0;
+const OTHER_JOB: u64 = 1;
+
+/// Encodes the result of a job as an input for `node`.
 pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
     let without_data = |tagged: Tagged| Request::QueryStale { query: envelope::encode(&tagged) };
     let with_data =
         |tagged: Tagged, data: &[u8]| Request::QueryStale { query: tagged.encode_with_data(data) };
-    // These IDs are placeholders. The node needs no ID for a kind of job of which only one runs at a time.
-    let executor_job = JobId::new(0);
-    let singleton_job = JobId::new(1);
-    let (job, request) = match result {
+    let placeholder_id = JobId::new(OTHER_JOB);
+    let (job_id, request) = match result {
         JobResult::SnapshotBuilt(state) => return Input::SnapshotBuilt(state),
-        JobResult::Executed { count } => (executor_job, without_data(Tagged::Executed { count })),
+        JobResult::Executed { count } => (JobId::new(EXECUTOR_JOB), without_data(Tagged::Executed { count })),
         JobResult::FrozenQuery { job, outcome } => match outcome {
             FrozenOutcome::Answer(answer) => (job, Request::Query { query: answer }),
             FrozenOutcome::Panicked(message) => (job, Request::Propose(Proposal::Command(message.into()))),
             FrozenOutcome::Failed(reason) => (job, with_data(Tagged::NoAnswer, reason.as_bytes())),
             FrozenOutcome::NotRun => (job, without_data(Tagged::NoAnswer)),
         },
-        JobResult::Audited(None) => (singleton_job, without_data(Tagged::Audited(None))),
+        JobResult::Audited(None) => (placeholder_id, without_data(Tagged::Audited(None))),
         JobResult::Audited(Some(StateDigest { hash, length, row_bytes })) => {
             let size = StateSize { length, row_bytes };
             match hash {
-                Some(hash) => (singleton_job, without_data(Tagged::Audited(Some((hash, size))))),
-                None => (singleton_job, without_data(Tagged::AuditedWithoutHash(size))),
+                Some(hash) => (placeholder_id, without_data(Tagged::Audited(Some((hash, size))))),
+                None => (placeholder_id, without_data(Tagged::AuditedWithoutHash(size))),
             }
         }
         JobResult::DatabaseMaintained(None) => {
-            (singleton_job, with_data(Tagged::DatabaseMaintained(None), &[]))
+            let no_transfer_request = &[];
+            (placeholder_id, with_data(Tagged::DatabaseMaintained(None), no_transfer_request))
         }
-        JobResult::DatabaseMaintained(Some(round)) if round.resources == Resources::default() => {
-            (singleton_job, with_data(Tagged::DatabaseMaintained(Some(round.report)), &round.request))
+        JobResult::DatabaseMaintained(Some(round)) => {
+            let Round { report, resources, request: transfer_request } = *round;
+            let has_measured_resources = resources != Resources::default();
+            let tagged = if has_measured_resources {
+                Tagged::DatabaseMeasured(report, resources)
+            } else {
+                Tagged::DatabaseMaintained(Some(report))
+            };
+            (placeholder_id, with_data(tagged, &transfer_request))
         }
-        JobResult::DatabaseMaintained(Some(round)) => (
-            singleton_job,
-            with_data(Tagged::DatabaseMeasured(round.report, round.resources), &round.request),
-        ),
         JobResult::DatabaseUnreadable { reader, reason } => {
-            (singleton_job, with_data(Tagged::DatabaseUnreadable(reader), reason.as_bytes()))
+            (placeholder_id, with_data(Tagged::DatabaseUnreadable(reader), reason.as_bytes()))
         }
-        JobResult::ChunkRead { to, chunk } => (singleton_job, with_data(Tagged::ChunkRead(to), &chunk)),
+        JobResult::ChunkRead { to, chunk } => (placeholder_id, with_data(Tagged::ChunkRead(to), &chunk)),
         JobResult::DatabaseFailed(reason) => {
-            (singleton_job, with_data(Tagged::DatabaseFailed, reason.as_bytes()))
+            (placeholder_id, with_data(Tagged::DatabaseFailed, reason.as_bytes()))
         }
         JobResult::Exported { export_id, result, data } => {
-            (singleton_job, with_data(Tagged::Exported(export_id, result), &data))
+            (placeholder_id, with_data(Tagged::Exported(export_id, result), &data))
         }
         JobResult::RepairsFound { job, repairs } => (job, without_data(Tagged::RepairsFound(repairs))),
         JobResult::MetadataEncoded { job, metadata } => {
@@ -64,10 +71,10 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             (job, Request::QueryStale { query: envelope::encode_verbatim(&metadata.unwrap_or_default()) })
         }
     };
-    Input::Request { id: ids::encode_job(job), from: Caller::Node(node), request }
+    Input::Request { id: ids::encode_job(job_id), from: Caller::Node(node), request }
 }
 
-/// Decodes the request in the result of [`encode`].
+/// Reverses [`encode`], given the job ID and the request of its input.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other request is the result of a job")]
 pub(super) fn decode(job: JobId, request: &Request) -> Option<JobResult> {
     let frozen_query = |outcome| Some(JobResult::FrozenQuery { job, outcome });
@@ -93,9 +100,11 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
             Tagged::NoAnswer => {
                 JobResult::FrozenQuery { job, outcome: FrozenOutcome::Failed(decode_text(&data)) }
             }
-            Tagged::DatabaseMaintained(report) => JobResult::DatabaseMaintained(
-                report.map(|report| Box::new(Round { report, request: data, ..Round::default() })),
-            ),
+            Tagged::DatabaseMaintained(None) => JobResult::DatabaseMaintained(None),
+            Tagged::DatabaseMaintained(Some(report)) => {
+                let round = Round { report, resources: Resources::default(), request: data };
+                JobResult::DatabaseMaintained(Some(Box::new(round)))
+            }
             Tagged::DatabaseMeasured(report, resources) => {
                 JobResult::DatabaseMaintained(Some(Box::new(Round { report, resources, request: data })))
             }
@@ -111,17 +120,16 @@ fn decode_envelope(job: JobId, bytes: &Bytes) -> Option<JobResult> {
     Some(match Tagged::decode(bytes)? {
         Tagged::RepairsFound(repairs) => JobResult::RepairsFound { job, repairs },
         Tagged::Executed { count } => JobResult::Executed { count },
-        Tagged::Audited(hash_and_size) => {
-            JobResult::Audited(hash_and_size.map(|(hash, size)| digest(Some(hash), &size)))
+        Tagged::Audited(None) => JobResult::Audited(None),
+        Tagged::Audited(Some((hash, StateSize { length, row_bytes }))) => {
+            JobResult::Audited(Some(StateDigest { hash: Some(hash), length, row_bytes }))
         }
-        Tagged::AuditedWithoutHash(size) => JobResult::Audited(Some(digest(None, &size))),
+        Tagged::AuditedWithoutHash(StateSize { length, row_bytes }) => {
+            JobResult::Audited(Some(StateDigest { hash: None, length, row_bytes }))
+        }
         Tagged::NoAnswer => JobResult::FrozenQuery { job, outcome: FrozenOutcome::NotRun },
         _ => return None,
     })
-}
-
-fn digest(hash: Option<u64>, size: &StateSize) -> StateDigest {
-    StateDigest { hash, length: size.length, row_bytes: size.row_bytes }
 }
 
 /// Decodes an error message. In the replay of a redacted recording, its bytes are a hash and need not be UTF-8.

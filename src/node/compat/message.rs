@@ -1,4 +1,4 @@
-//! Decodes the messages of peers, and encodes those of this node.
+//! Translates between the released [`Message`] and the node's own [`PeerMessage`].
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::node::{CallId, Message, Reply, SnapshotMessage, SnapshotMeta};
 use crate::partition::replicas::message::ReplicaMessage;
 use crate::raft::{Content, Entry, Membership, Position};
 
-/// Bit in the number of a call that distinguishes a probe from a read. The other bits are the time of the probe.
+/// A readiness probe travels as a `ReadIndex` whose call number has this bit set. The other bits are the probe's send time.
 const PROBE_BIT: u64 = 1 << 63;
 
-/// A call number that is never assigned. It marks a message or an item that belongs to no call.
+/// A call number that is never assigned. It marks an extension, or an item of `Forwards` that is not a proposal.
 pub(super) const NO_CALL_NUMBER: u64 = 0;
 
-// The kinds of a `StateMessage`. Such a message travels as the chunk of a snapshot at index 0, which cannot exist. The length
-// of that snapshot carries the kind, and the offset of the chunk carries the message's number or index.
+// The kinds of a `StateMessage`, which transfers a state on disk. It travels as the chunk of a snapshot at index 0, which cannot
+// exist. The field `length` of that snapshot carries the kind, and the chunk's `offset` carries the request number or the log index.
 const STATE_REQUEST: u64 = 1;
 const STATE_CHUNK: u64 = 2;
 const WANTS_SNAPSHOT: u64 = 3;
@@ -44,9 +44,10 @@ pub(in crate::node) fn decode(from: NodeId, message: Message) -> PeerMessage {
             Some(message) => PeerMessage::StateTransfer(message),
             None => PeerMessage::Snapshot(message),
         },
-        Message::ReadIndex(call) => {
-            decode_probe(call).map_or(PeerMessage::ReadIndex(call), PeerMessage::Probe)
-        }
+        Message::ReadIndex(call) => match decode_probe(call) {
+            Some(probe) => PeerMessage::Probe(probe),
+            None => PeerMessage::ReadIndex(call),
+        },
         Message::ReadIndexAt { call, index } => match decode_probe(call) {
             Some(probe) => PeerMessage::ProbeResponse { probe, commit: index },
             None => PeerMessage::ReadIndexAt { call, index },
@@ -97,11 +98,16 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         }
         PeerMessage::Replicas(message) => Message::Records(records::encode_replica_message(message)),
         PeerMessage::Repair(message) => Message::Records(records::encode_repair(message)),
-        PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply }) => {
+        PeerMessage::Introduction(Introduction {
+            boot: introduced_boot,
+            rules,
+            initial_state,
+            wants_reply,
+        }) => {
             let extensions = [Extension::Introduction { rules, wants_reply }]
                 .into_iter()
                 .chain(initial_state.map(Extension::InitialState));
-            encode_extensions(CallId { boot, ..unused_call_id }, no_position, extensions)
+            encode_extensions(CallId { boot: introduced_boot, ..unused_call_id }, no_position, extensions)
         }
         PeerMessage::Behind => single_extension(Extension::Behind),
         PeerMessage::EqualAges => single_extension(Extension::EqualAges),
@@ -120,6 +126,7 @@ pub(in crate::node) fn encode(message: PeerMessage, node: NodeId, boot: BootId) 
         PeerMessage::ClusterAge { time, listing, applied } => {
             encode_extensions(unused_call_id, applied, [Extension::ClusterAge { time, node, listing }])
         }
+        // A message without extensions decodes as `Unknown` again.
         PeerMessage::Unknown => encode_extensions(unused_call_id, no_position, []),
     }
 }
@@ -140,7 +147,8 @@ impl Message {
     }
 }
 
-/// Packs extensions into a `Forwarded` message, as one log entry each. Only `ClusterAge` uses the position `at` of these entries.
+/// Packs extensions into a `Forwarded` message, as one log entry each. Their position `at` matters only for `ClusterAge`,
+/// where it is the sender's last applied position.
 fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<Item = Extension>) -> Message {
     let entries =
         extensions.into_iter().map(|extension| Entry { at, content: Content::Command(extension.encode()) });
@@ -149,11 +157,13 @@ fn encode_extensions(call: CallId, at: Position, extensions: impl IntoIterator<I
 
 fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
     let Reply::Entries(entries) = reply else { return None };
-    let extension_at = |entry_number: usize| Extension::decode(entries.get(entry_number)?.command()?);
-    Some(match extension_at(0)? {
+    let (first_entry, other_entries) = entries.split_first()?;
+    let decode_entry = |entry: &Entry| Extension::decode(entry.command()?);
+    Some(match decode_entry(first_entry)? {
         Extension::Introduction { rules, wants_reply } => {
+            let second_extension = other_entries.first().and_then(decode_entry);
             let initial_state =
-                if let Some(Extension::InitialState(hash)) = extension_at(1) { Some(hash) } else { None };
+                if let Some(Extension::InitialState(hash)) = second_extension { Some(hash) } else { None };
             PeerMessage::Introduction(Introduction { boot, rules, initial_state, wants_reply })
         }
         // These are only parts of other messages.
@@ -174,12 +184,14 @@ fn decode_extensions(boot: BootId, reply: &Reply) -> Option<PeerMessage> {
         }
         Extension::OlderCluster { node, is_final } => PeerMessage::OlderCluster { node, is_final },
         Extension::ClusterAge { time, listing, .. } => {
-            PeerMessage::ClusterAge { time, listing, applied: entries[0].at }
+            PeerMessage::ClusterAge { time, listing, applied: first_entry.at }
         }
     })
 }
 
-/// Puts an item that names the sender before each run of that sender's proposals.
+/// Returns the items of a `Forwards` message, which has no field for the authenticated client of each proposal, its *sender*.
+///
+/// A pseudo-proposal that names the sender is inserted wherever the sender changes.
 fn insert_sender_items(
     proposals: Vec<(CallId, Submitted)>,
     unused_call_id: CallId,
@@ -201,17 +213,18 @@ fn insert_sender_items(
 /// Reverses [`insert_sender_items`].
 fn attach_senders(items: Vec<(CallId, Proposal)>) -> Vec<(CallId, Submitted)> {
     let mut proposals = Vec::with_capacity(items.len());
-    let mut sender = None;
+    let mut current_sender = None;
     for (call, proposal) in items {
-        if call.number != NO_CALL_NUMBER {
-            proposals.push((call, Submitted { sender: sender.clone(), proposal }));
+        let is_proposal = call.number != NO_CALL_NUMBER;
+        if is_proposal {
+            proposals.push((call, Submitted { sender: current_sender.clone(), proposal }));
         } else if let Some(bytes) = proposal.command()
-            && let Some(Tagged::Sender(next_sender)) = Tagged::decode(bytes)
+            && let Some(Tagged::Sender(sender)) = Tagged::decode(bytes)
         {
-            sender = Some(Arc::new(next_sender));
+            current_sender = Some(Arc::new(sender));
         } else {
             // The item names its sender in a form that this release cannot decode.
-            sender = None;
+            current_sender = None;
         }
     }
     proposals
@@ -233,6 +246,7 @@ fn encode_state_message(message: StateMessage) -> SnapshotMessage {
         StateMessage::Chunk(request_number, chunk) => (STATE_CHUNK, request_number, chunk),
         StateMessage::WantsSnapshot(index) => (WANTS_SNAPSHOT, index.value(), Bytes::new()),
     };
+    // All fields but `length` are zero or empty.
     let meta = SnapshotMeta {
         term: Term::default(),
         at: Position::default(),
@@ -245,10 +259,12 @@ fn encode_state_message(message: StateMessage) -> SnapshotMessage {
 
 fn decode_state_message(message: &SnapshotMessage) -> Option<StateMessage> {
     let SnapshotMessage::Part { parcel: meta, offset, bytes } = message else { return None };
-    if meta.at != Position::default() {
+    let is_real_snapshot = meta.at != Position::default();
+    if is_real_snapshot {
         return None;
     }
-    match meta.length {
+    let kind = meta.length;
+    match kind {
         STATE_REQUEST => Some(StateMessage::Request(*offset, bytes.clone())),
         STATE_CHUNK => Some(StateMessage::Chunk(*offset, bytes.clone())),
         WANTS_SNAPSHOT => Some(StateMessage::WantsSnapshot(LogIndex::new(*offset))),

@@ -11,45 +11,51 @@
 //!
 //! Those types are frozen, which `tests/released/api` enforces. Whatever they have no variant for travels in a *carrier*: a
 //! released variant that earlier releases tolerate. This module decodes each input once, where it enters the node, and
-//! encodes each message and reply where it leaves. No other code knows a carrier, which `tests/tidy.rs` enforces, and
-//! `tests/released/carriers.txt` has the bytes of each.
+//! encodes each message and reply where it leaves. `tests/tidy.rs` enforces that no other module depends on a
+//! carrier, and `tests/released/carriers.txt` has the bytes of each carrier.
 //!
 //! # Adding something
 //!
-//! Each direction has one envelope. Add the variant to the node's own type, and its encoding to the envelope:
+//! An *envelope* is a carrier that can hold any number of new variants. Add the variant to the node's own type, and its encoding to
+//! the envelope:
 //!
 //! | To add | Own type | Envelope | An earlier release |
 //! |---|---|---|---|
-//! | a request | `NodeRequest` | `envelope::Tagged` | replies with nothing, so decoding its reply fails |
-//! | an input of the driver, or the result of a job | `LocalInput`, `JobResult` | the same | never sees it |
+//! | a request | `NodeRequest` | `envelope::Tagged` | sends an empty reply, which fails to decode |
+//! | an input of the driver, or the result of a job | `LocalInput`, `JobResult` | `envelope::Tagged` | never sees it |
 //! | a reply | `NodeReply` | `envelope::encode` | never asks for it |
 //! | a message | `PeerMessage` | `extension::Extension` | drops it |
 //!
-//! A field of [`Health`](super::Health) goes last in `health`, and a [`Rejection`](super::Rejection) gets a prefix in
-//! `rejection`. A request for records is a question of an exchange. An output is an [`Event`](super::Event) if a driver may
-//! ignore it, and otherwise a job or a task of the store.
+//! Other additions have their own places:
+//!
+//! * A field of [`Health`](super::Health) goes last in the list of the module `health`.
+//! * A [`Rejection`](super::Rejection) gets a text prefix in the module `rejection`.
+//! * A request to a partition becomes a variant of `Question`, which an exchange (a batch of such requests) carries.
+//! * An output becomes an [`Event`](super::Event) if a driver may ignore it, and otherwise a job or a task of the store.
+//!
+//! These rules apply to all additions:
 //!
 //! * New variants and fields come last, and none is ever removed or reordered.
-//! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a request that is sent
-//!   during an upgrade must be a field of an existing answer, not a new request.
+//! * Up to feature level 4, a node passes a request that it does not know to its state machine. So information that is
+//! needed during an upgrade must be a new field in the reply to an existing request.
 //! * An addition that enters the log or a snapshot, or that a peer must not drop, also needs a feature level.
 //!
 //! # The other carriers
 //!
-//! Releases use these, so they stay. Add no other.
+//! Released versions use these carriers, so they must stay. Use an envelope for anything new.
 //!
 //! | What | Travels as | Module |
 //! |---|---|---|
-//! | an exchange of records, and its reply | a stale query, and an answer | `exchange` |
+//! | an exchange, and its reply | `Request::QueryStale`, and `Reply::Answer` | `exchange` |
 //! | a state transfer | a chunk of a snapshot at index 0 | `message` |
-//! | a readiness probe | a request for a read index, with the highest bit set | `message` |
+//! | a readiness probe | a request for a read index, with the highest bit of its call number set | `message` |
 //! | the sender of forwarded proposals | a proposal with the call number 0 | `message` |
-//! | a notice for any disk; a member that has not announced itself | the highest token | `token` |
-//! | a repair | a fetch in the highest leader epoch | `records` |
+//! | an unknown disk token, in a join response or a member record | the token `u64::MAX` | `token` |
+//! | a request to repair damaged records | a fetch in the highest leader epoch | `records` |
 //! | a flow-control probe | a fetch of topic 0 | `records` |
 //! | the result of a job | a request of the node to itself | `job` |
-//! | the reader of records; a forwarded proposal | the highest bits of an ID | `ids` |
-//! | a value of the state machine in a flight recording | the nearest variant of `Said` | `said` |
+//! | whether a disk read is for a repair, or a request is a forwarded proposal | the highest bits of its ID | `ids` |
+//! | a return value of the state machine in a flight recording | the most similar variant of the released enum `Said` | `said` |
 
 mod envelope;
 mod exchange;

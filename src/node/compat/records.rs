@@ -1,7 +1,10 @@
-//! Repairs and flow-control probes travel as fetches that cannot exist.
+//! Repair requests and flow-control probes travel as replica fetches with an impossible leader epoch or partition.
 //!
-//! A release that does not know them refuses such a fetch, and its refusal contains the fetch. For a probe, that refusal serves as the
-//! echo. For a repair, it means that the replica cannot help.
+//! A repair request asks another replica for its copy of damaged records. A probe follows records on a link, and its *echo* shows
+//! that those records have arrived.
+//!
+//! A release that does not know them rejects such a fetch, and its rejection contains the fetch. For a probe, that rejection serves
+//! as the echo. For a repair, it means that the replica cannot supply the records.
 
 use crate::base::id::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use crate::base::time::Instant;
@@ -13,28 +16,23 @@ use crate::partition::replicas::message::{Action, ReplicaMessage, WindowProbe};
 
 /// Leader epoch of the fetch that asks for a repair.
 const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch::new(u64::MAX);
-/// Partition that a probe fetches. No topic has this ID, since no log entry has the index 0.
+/// Partition that a probe fetches. The ID of a topic is the index of the log entry that created it, so it is never 0.
 const PROBE_PARTITION: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };
 
 pub(super) fn decode(mut message: Message) -> PeerMessage {
-    let repair_request = |partition, fetch: &Fetch| {
-        // The end of the range takes the place of the follower's high watermark.
-        let (end_offset, _) = fetch.knows;
-        RepairRequest { session: fetch.session, partition, offsets: fetch.at..end_offset }
-    };
     match &mut message {
         Message::Fetch(fetches) => {
             if let [(partition, fetch)] = &fetches[..]
                 && fetch.leader_epoch == REPAIR_EPOCH
             {
-                return PeerMessage::Repair(RepairMessage::Request(repair_request(*partition, fetch)));
+                return PeerMessage::Repair(RepairMessage::Request(repair_from_fetch(*partition, fetch)));
             }
         }
         Message::Fetched(deliveries) => {
             if let [Delivery { partition, fetched, records }] = &mut deliveries[..]
                 && fetched.fetch.leader_epoch == REPAIR_EPOCH
             {
-                let request = repair_request(*partition, &fetched.fetch);
+                let request = repair_from_fetch(*partition, &fetched.fetch);
                 return PeerMessage::Repair(RepairMessage::Answer(request, core::mem::take(records)));
             }
         }
@@ -43,34 +41,28 @@ pub(super) fn decode(mut message: Message) -> PeerMessage {
 }
 
 fn decode_replica_message(message: Message) -> ReplicaMessage {
-    let probe_in = |fetch: &Fetch| WindowProbe { session: fetch.session, number: fetch.at.value() };
     match &message {
         Message::Fetch(fetches) if let [(PROBE_PARTITION, fetch)] = &fetches[..] => {
-            ReplicaMessage::Probe(probe_in(fetch))
+            ReplicaMessage::Probe(probe_from_fetch(fetch))
         }
         Message::Fetched(deliveries)
             if let [Delivery { partition: PROBE_PARTITION, fetched, .. }] = &deliveries[..] =>
         {
-            ReplicaMessage::Echo(probe_in(&fetched.fetch))
+            ReplicaMessage::Echo(probe_from_fetch(&fetched.fetch))
         }
         Message::Fetch(_) | Message::Fetched(_) => ReplicaMessage::Replication(message),
     }
 }
 
 pub(super) fn encode_repair(message: RepairMessage) -> Message {
-    let fetch_for = |request: &RepairRequest| Fetch {
-        session: request.session,
-        leader_epoch: REPAIR_EPOCH,
-        at: request.offsets.start,
-        last_epoch: None,
-        // The end of the range takes the place of the follower's high watermark.
-        knows: (request.offsets.end, Offset::default()),
-    };
     match message {
-        RepairMessage::Request(request) => Message::Fetch(vec![(request.partition, fetch_for(&request))]),
+        RepairMessage::Request(request) => {
+            Message::Fetch(vec![(request.partition, repair_to_fetch(&request))])
+        }
         RepairMessage::Answer(request, records) => {
+            // The recipient reads only the fetch and the records, so the answer is a placeholder.
             let answer = Answer::Matches { high_watermark: Offset::default(), start: Offset::default() };
-            let fetched = Fetched { fetch: fetch_for(&request), answer };
+            let fetched = Fetched { fetch: repair_to_fetch(&request), answer };
             Message::Fetched(vec![Delivery { partition: request.partition, fetched, records }])
         }
     }
@@ -78,27 +70,54 @@ pub(super) fn encode_repair(message: RepairMessage) -> Message {
 
 /// Returns the released form of a message.
 ///
-/// That form omits the tombstones of an out-of-range response, so a node sends such a response as an extension.
+/// That form loses the tombstones of an out-of-range response. A node therefore sends such a response as an
+/// [extension](super::extension), and only [`Replicas::poll`] encodes it here.
 pub(super) fn encode_replica_message(message: ReplicaMessage) -> Message {
-    let fetch_for = |probe: WindowProbe| Fetch {
-        session: probe.session,
-        leader_epoch: LeaderEpoch::default(),
-        at: Offset::new(probe.number),
-        last_epoch: None,
-        knows: Default::default(),
-    };
     match message {
         ReplicaMessage::Replication(message) => message,
         ReplicaMessage::OutOfRangeResponse(response) => Message::Fetched(vec![response.delivery()]),
-        ReplicaMessage::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, fetch_for(probe))]),
+        ReplicaMessage::Probe(probe) => Message::Fetch(vec![(PROBE_PARTITION, probe_to_fetch(probe))]),
         ReplicaMessage::Echo(probe) => {
             let fetched =
-                Fetched { fetch: fetch_for(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };
+                Fetched { fetch: probe_to_fetch(probe), answer: Answer::Refused(FetchRefusal::NotLeader) };
             Message::Fetched(vec![Delivery { partition: PROBE_PARTITION, fetched, records: Vec::new() }])
         }
     }
 }
 
+fn repair_to_fetch(request: &RepairRequest) -> Fetch {
+    // `knows` is the follower's high watermark and log start. The end of the range takes the place of the high watermark.
+    let unused_log_start = Offset::default();
+    Fetch {
+        session: request.session,
+        leader_epoch: REPAIR_EPOCH,
+        at: request.offsets.start,
+        last_epoch: None,
+        knows: (request.offsets.end, unused_log_start),
+    }
+}
+
+fn repair_from_fetch(partition: PartitionId, fetch: &Fetch) -> RepairRequest {
+    let (end_offset, _unused_log_start) = fetch.knows;
+    RepairRequest { session: fetch.session, partition, offsets: fetch.at..end_offset }
+}
+
+/// The fetch offset `at` carries the number of the probe. All fields but it and `session` are unused.
+fn probe_to_fetch(probe: WindowProbe) -> Fetch {
+    Fetch {
+        session: probe.session,
+        leader_epoch: LeaderEpoch::default(),
+        at: Offset::new(probe.number),
+        last_epoch: None,
+        knows: Default::default(),
+    }
+}
+
+fn probe_from_fetch(fetch: &Fetch) -> WindowProbe {
+    WindowProbe { session: fetch.session, number: fetch.at.value() }
+}
+
+// These public methods are defined here because they take and return the released form of a message.
 impl Replicas {
     /// Handles a message from another node.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) {

@@ -1,4 +1,4 @@
-//! The reply to a request for the node itself travels as an answer.
+//! Encodes a [`NodeReply`], the reply to a request for the node itself, as a [`Reply::Answer`] with an [`envelope`].
 
 use serde::de::DeserializeOwned;
 
@@ -8,7 +8,7 @@ use crate::base::id::LogIndex;
 use crate::node::Reply;
 use crate::node::protocol::request::NodeReply;
 
-/// Encodes the reply of a node that has applied the log up to an index.
+/// Encodes the reply of a node that has applied the log up to the index `applied`.
 pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply {
     let answer = match reply {
         NodeReply::Empty => envelope::encode(&()),
@@ -20,16 +20,17 @@ pub(in crate::node) fn encode(reply: &NodeReply<'_>, applied: LogIndex) -> Reply
         }
         NodeReply::Policy(policy) => grants::encode_policy(policy),
         NodeReply::Access(answer) => grants::encode_answer(answer),
-        NodeReply::VirtualNodes(count) => envelope::encode(count),
-        NodeReply::Moves(moves) => envelope::encode(moves),
+        NodeReply::VirtualNodes(hash_ring_size) => envelope::encode(hash_ring_size),
+        NodeReply::Moves(reassignments) => envelope::encode(reassignments),
         NodeReply::PolicyError(error) => envelope::encode(error),
-        NodeReply::Exchanged(exchanged) => return Reply::of_exchanged(exchanged),
+        // The reply to a batch of partition requests uses the field `applied` for another purpose.
+        NodeReply::Exchanged(exchange_reply) => return Reply::of_exchanged(exchange_reply),
     };
     Reply::Answer { applied, answer }
 }
 
 impl Reply {
-    /// Decodes the value of a [`NodeReply`], or the first one if it has several.
+    /// Decodes the value in an encoded [`NodeReply`]. Trailing bytes are ignored, so `T` may be just the first of several values.
     ///
     /// Returns `None` for any other reply, such as that of a release which does not know the request.
     pub(crate) fn node_answer<T: DeserializeOwned>(&self) -> Option<T> {
@@ -37,11 +38,12 @@ impl Reply {
         envelope::decode(answer)
     }
 
-    /// Decodes [`NodeReply::Exported`].
+    /// Decodes [`NodeReply::Exported`] into its result and the exported bytes.
     #[cfg(any(test, feature = "storage"))]
     pub(crate) fn exported(&self) -> Option<(crate::node::backup::data::ExportResult, bytes::Bytes)> {
         let Reply::Answer { answer, .. } = self else { return None };
-        let (Tagged::Exported(_, result), data) = Tagged::decode_with_data(answer)? else { return None };
+        let (tagged, data) = Tagged::decode_with_data(answer)?;
+        let Tagged::Exported(_export_id, result) = tagged else { return None };
         Some((result, data))
     }
 }

@@ -36,10 +36,11 @@ impl From<Request> for RemoteRequest {
 
 fn decode_envelope(query: &[u8]) -> RemoteRequest {
     if let Some((direction, exchange)) = exchange::decode_request(query) {
-        // The server and the audit log look only at the direction, so it must match each partition request in the exchange.
+        // An exchange is a batch of partition requests. The server and the audit log look only at its direction, so a write
+        // exchange must contain only requests of producers, and a read exchange none.
         let is_write = direction == Direction::Write;
         let has_wrong_direction =
-            exchange.questions.iter().any(|(_, addressed)| addressed.question.is_of_producer() != is_write);
+            exchange.questions.iter().any(|(_tag, request)| request.question.is_of_producer() != is_write);
         return if has_wrong_direction {
             RemoteRequest::Illegal
         } else {
@@ -84,7 +85,7 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
 }
 
 impl NodeRequest {
-    /// Returns the bytes that the request has on the wire, and in a file.
+    /// Encodes the request as an envelope, which can be sent or stored in a file.
     pub(crate) fn encode(self) -> Bytes {
         envelope::encode(&match self {
             NodeRequest::Health => Tagged::Health,
@@ -113,17 +114,18 @@ impl From<NodeRequest> for Request {
 }
 
 impl Request {
-    /// Returns the request whose bytes [`NodeRequest::encode`] has returned.
+    /// Wraps the result of [`NodeRequest::encode`] in its carrier.
     pub(crate) fn of_encoded(bytes: Bytes) -> Request {
         Request::QueryStale { query: bytes }
     }
 
-    /// Classifies the request without decoding its data.
+    /// Classifies the request for the driver's metrics, without decoding any user data.
     #[cfg(feature = "driver-core")]
     pub(crate) fn purpose(&self) -> Purpose {
         match self {
             Request::Propose(_) => Purpose::Command,
             Request::Query { .. } => Purpose::Read,
+            // An envelope contains a request for the node itself, unless it is an exchange with partitions.
             Request::QueryStale { query } if envelope::is_envelope(query) && !self.is_of_records() => {
                 if matches!(Tagged::decode(query), Some(Tagged::Health)) {
                     Purpose::Health
@@ -145,7 +147,7 @@ impl Request {
         }
     }
 
-    /// Returns whether this request asks for a part of a backup.
+    /// Returns whether this request belongs to an export of the state for a backup.
     #[doc(hidden)]
     #[must_use]
     pub fn is_export(&self) -> bool {
@@ -155,11 +157,12 @@ impl Request {
 }
 
 impl Change {
-    /// Returns the change that a request asks for.
+    /// Returns the change of the access policy that a request asks for, if it asks for one.
     #[must_use]
     #[doc(hidden)]
     pub fn in_request(request: &Request) -> Option<Change> {
         let Request::QueryStale { query } = request else { return None };
-        if let Tagged::ChangePolicy(change) = Tagged::decode(query)? { Some(change) } else { None }
+        let Tagged::ChangePolicy(change) = Tagged::decode(query)? else { return None };
+        Some(change)
     }
 }

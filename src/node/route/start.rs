@@ -20,7 +20,7 @@ pub(in crate::node) fn build_parts(
     state_machine: &dyn StateMachine,
     now: Instant,
 ) -> Result<(Context, State), StartError> {
-    let config = config.into_validated()?;
+    let config = config.checked()?;
     if let Some(gossip) = &config.gossip {
         gossip.swim_config(config.id, durable.boot, Vec::new()).validate()?;
     }

@@ -25,7 +25,7 @@ pub struct Config {
     pub address: PeerName,
     /// Addresses of the other nodes.
     ///
-    /// A founding node lists all other founding nodes. A node that joins an existing cluster lists some of its members.
+    /// A node that bootstraps a cluster lists all other initial voters. A node that joins an existing cluster lists some of its members.
     pub peers: BTreeSet<PeerName>,
     /// Election timeout and heartbeat interval of Raft.
     pub timing: Timing,
@@ -45,12 +45,15 @@ pub struct Config {
     pub partitioning: Option<Partitioning>,
 }
 
-/// Upper bound of the factors by which the node multiplies the heartbeat interval. Validation ensures that no product overflows.
+/// The controller's timeouts are multiples of its heartbeat interval, by at most this factor. Validation ensures that none overflows.
 const HEARTBEAT_FACTOR_MAX: u32 = 1000;
 
 /// Maximum payload of one message in bytes. It is half the frame limit, which leaves room for the message's own fields
 /// and for one more item.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Upper bound of the setting `batch_bytes_max`, so that every record batch fits into a message.
+const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 
 impl Config {
     /// Creates the configuration of a voter with default timeouts and limits, without gossip or partitioning.
@@ -75,10 +78,12 @@ impl Config {
     ///
     /// Returns the error for the first invalid setting.
     pub fn validate(&self) -> Result<(), StartError> {
-        let config = self.clone().into_validated()?;
+        let config = self.clone().checked()?;
         if let Some(gossip) = &config.gossip {
+            // The boot number and the member's metadata are known only at startup. Placeholders suffice to validate the settings.
             let first_boot = BootId::default().next();
-            gossip.swim_config(config.id, first_boot, Vec::new()).validate()?;
+            let member_metadata = Vec::new();
+            gossip.swim_config(config.id, first_boot, member_metadata).validate()?;
         }
         Ok(())
     }
@@ -88,19 +93,20 @@ impl Config {
     /// # Errors
     ///
     /// [`StartError`] for the first invalid setting.
-    pub(crate) fn into_validated(mut self) -> Result<Config, StartError> {
+    pub(crate) fn checked(mut self) -> Result<Config, StartError> {
         self.timing.validate()?;
         self.flow.validate()?;
         self.limits.validate()?;
         self.limits = self.limits.clamp_to_message_size();
         if let Some(partitioning) = &mut self.partitioning {
             partitioning.validate()?;
-            partitioning.replicas = clamp_to_message_size(partitioning.replicas);
+            partitioning.replicas = clamp_replica_settings(partitioning.replicas);
         }
         Ok(self)
     }
 }
 
+/// Checks limits, each given with the name of its setting.
 fn check_above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError> {
     for &(name, value) in settings {
         if value == 0 {
@@ -110,6 +116,7 @@ fn check_above_zero(settings: &[(&'static str, usize)]) -> Result<(), LimitError
     Ok(())
 }
 
+/// Checks that no interval is shorter than [`INTERVAL_MIN`]. Each is given with the name of its setting.
 fn check_intervals(settings: &[(&'static str, Duration)]) -> Result<(), LimitError> {
     for &(name, duration) in settings {
         if duration < INTERVAL_MIN {
@@ -119,11 +126,11 @@ fn check_intervals(settings: &[(&'static str, Duration)]) -> Result<(), LimitErr
     Ok(())
 }
 
-/// Lowers the limits that exceed the size of a message. A batch must also fit into the write buffer, or its producer
-/// would wait for ever.
-fn clamp_to_message_size(settings: replicas::Settings) -> replicas::Settings {
-    let batch_bytes_max =
-        settings.batch_bytes_max.min(settings.unwritten_bytes_max).min(MESSAGE_BYTES_MAX / 2);
+/// Lowers the limits that exceed the size of a message.
+fn clamp_replica_settings(settings: replicas::Settings) -> replicas::Settings {
+    // A batch must also fit into the write buffer, or its producer would wait forever.
+    let write_buffer_bytes = settings.unwritten_bytes_max;
+    let batch_bytes_max = settings.batch_bytes_max.min(write_buffer_bytes).min(BATCH_BYTES_MAX);
     replicas::Settings {
         message_bytes: settings.message_bytes.min(MESSAGE_BYTES_MAX),
         answer_bytes: settings.answer_bytes.min(MESSAGE_BYTES_MAX),
@@ -163,17 +170,19 @@ impl Partitioning {
             return Err(LimitError::LongRack(rack.len()).into());
         }
         let controller::Settings { beat_interval, fence_delay, .. } = self.settings;
-        let could_overflow = beat_interval.checked_mul(HEARTBEAT_FACTOR_MAX).is_none();
-        if could_overflow {
+        let timeouts_could_overflow = beat_interval.checked_mul(HEARTBEAT_FACTOR_MAX).is_none();
+        if timeouts_could_overflow {
+            // `TooHasty` means that the heartbeat interval is too long for the fence delay.
             return Err(SettingsError::TooHasty { fence_delay, beat_interval }.into());
         }
         self.settings.validate()?;
-        let replicas::Settings { replica, wait_max, unwritten_bytes_max, waiting_max, .. } = self.replicas;
+        let replicas::Settings { replica: per_replica, wait_max, unwritten_bytes_max, waiting_max, .. } =
+            self.replicas;
         check_intervals(&[
             ("beat_interval", beat_interval),
             ("wait_max", wait_max),
-            ("lag_max", replica.lag_max),
-            ("proposal_timeout", replica.proposal_timeout),
+            ("lag_max", per_replica.lag_max),
+            ("proposal_timeout", per_replica.proposal_timeout),
         ])?;
         check_above_zero(&[("unwritten_bytes_max", unwritten_bytes_max), ("waiting_max", waiting_max)])?;
         Ok(())
@@ -201,7 +210,7 @@ pub struct Gossip {
     pub address: SocketAddr,
     /// Addresses of the members that SWIM contacts to join the group and to heal a network partition.
     pub seeds: BTreeSet<PeerName>,
-    /// Failure domain of the node; 0 if there are none.
+    /// Failure domain of the node. Use 0 on all nodes if the cluster has no zones.
     pub zone: u16,
     /// Timing of probes, suspicion and gossip.
     pub timing: swim::Timing,
@@ -223,9 +232,9 @@ pub struct Limits {
     pub reads_max: usize,
     /// Maximum total size of pending queries in bytes. Further reads are rejected as busy. Must be at least 1.
     ///
-    /// Queries that wait for a change have a separate budget of the same size. Beyond it, a query is answered without waiting.
-    /// Queries that a change has released run again even if other reads are at their limits. They may use up to half of
-    /// this limit and half of `reads_max`.
+    /// Queries that wait for a change of the state (long polls) have a separate budget of the same size. Beyond that budget, a query
+    /// is answered without waiting. A waiting query that a change has woken runs again even if other reads are at their limits.
+    /// Woken queries may use up to half of this limit and half of `reads_max`.
     pub reads_bytes_max: usize,
     /// Number of bytes of read replies after which the node yields to other work.
     ///
@@ -235,7 +244,7 @@ pub struct Limits {
     pub snapshot_entries: u64,
     /// Number of bytes after which the node takes a snapshot and compacts the log.
     ///
-    /// Applied commands count, and so do written and deleted records. The threshold is at least twice the size of the
+    /// The bytes of applied commands count, and so do those of written and deleted records. The threshold is at least twice the size of the
     /// last snapshot, which bounds the write amplification of a large state.
     pub snapshot_bytes: u64,
     /// Maximum number of compacted entries kept in memory, so that a briefly absent follower needs no snapshot.
@@ -267,7 +276,7 @@ pub struct Limits {
     /// How long DNS caches on other hosts may hold a stale address for this node. Zero if its address never changes.
     ///
     /// If this is not zero, a node without peers bootstraps a cluster only after it has reached itself at its own
-    /// address. If it first failed to reach itself, it also waits for this duration. [`formation`] explains why. The
+    /// address. If its first attempt to do so failed, it also waits for this duration. [`formation`] explains why. The
     /// driver must report the connection to the node's own address like any other.
     ///
     /// [`formation`]: crate::formation
