@@ -123,7 +123,6 @@ impl KeyValue {
     }
 
     /// Returns as many changes to `range` after the index `after` as fit into one answer.
-
     fn watch_result(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();

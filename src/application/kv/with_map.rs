@@ -25,7 +25,7 @@ const COMBINED_FORMAT_PREFIX: [u8; 2] = [0xff, 0xfe];
 const LENGTH_FIELD_BYTES: usize = size_of::<u64>();
 /// Stands for the last change of a restored machine. It is after every index, so waiting queries assume a change.
 const UNKNOWN_CHANGE_INDEX: LogIndex = LogIndex::new(u64::MAX);
-/// An index that no log reaches, and so no history has compacted. It leaves room for the machine to add to it.
+/// An index that no log reaches, and so no history has compacted.
 const FAR_FUTURE_INDEX: LogIndex = LogIndex::new(u64::MAX / 2);
 /// The key that is reported as changed after every change of a machine that does not implement `changed_keys`.
 const ANY_MACHINE_KEY: &[u8] = OWN_QUERY_PREFIX;
