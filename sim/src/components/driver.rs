@@ -189,7 +189,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     /// Returns the last index that a node has applied, or 0 if it has no log.
-    pub(super) fn applied(&self, host: H) -> LogIndex {
+    pub(super) fn applied_index(&self, host: H) -> LogIndex {
         self.node(host).indexes().map(|indexes| indexes.applied).unwrap_or_default()
     }
 
@@ -204,7 +204,12 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     /// Records a new request as pending, and returns the input that delivers it. Afterwards, `last_request_id` is its ID.
-    pub(super) fn request(&mut self, host: H, from: impl Into<Sender>, request: Request) -> NodeInput {
+    pub(super) fn register_request(
+        &mut self,
+        host: H,
+        from: impl Into<Sender>,
+        request: Request,
+    ) -> NodeInput {
         self.last_request_id = self.last_request_id.next();
         if let Some(process) = self.running.get_mut(&host) {
             process.pending.insert(self.last_request_id);

@@ -227,7 +227,7 @@ impl Fleet {
 
     pub(super) fn send_request(&mut self, host: HostNumber, caller: Caller, request: Request) -> RequestId {
         self.print_event(host, format_args!("{caller:?} asks: {request:?}"));
-        let input = self.processes.request(host, caller, request);
+        let input = self.processes.register_request(host, caller, request);
         self.handle_and_drain(host, input);
         self.processes.last_request_id
     }

@@ -106,7 +106,7 @@ fn accepts_peer(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool 
 /// * A connected quorum that agrees on its members has a leader.
 fn find_member_violation(fleet: &Fleet) -> Option<String> {
     for (host, process) in &fleet.processes.running {
-        if let Some(request_id) = process.pending.first() {
+        if let Some(request_id) = process.pending_requests.first() {
             return Some(format!("host {host} does not reply to {request_id:?}"));
         }
         let node = &process.machine;

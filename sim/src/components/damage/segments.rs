@@ -50,13 +50,13 @@ pub(super) fn simulate(run: &mut Run) {
         crashes::check_double_crashes(node.run, &node.disk);
     }
     for process_number in 1..=PROCESS_COUNT {
-        let Some(mut store) = node.start() else {
+        let Some(mut store) = node.start_process() else {
             return offline::check_quarantine(node.run, &node.disk, &node.faults);
         };
         let result = if process_number < PROCESS_COUNT {
             node.run_operations(&mut store)
         } else {
-            node.back_up(&mut store)
+            node.damage_and_back_up(&mut store)
         };
         node.run.print_event(format_args!("the process ends with {result:?}"));
         if let Err(error) = result
@@ -110,7 +110,7 @@ impl Node<'_> {
     }
 
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
-    fn start(&mut self) -> Option<Store> {
+    fn start_process(&mut self) -> Option<Store> {
         self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk)));
         self.disk.limit_free_space(None);
         self.disk.clear_out_of_space();
@@ -148,11 +148,11 @@ impl Node<'_> {
             self.make_durable();
             let segments_before = layout::segment_names(&self.disk);
             match self.run.rng.below(40) {
-                0..5 => self.damage(store)?,
+                0..5 => self.inject_damage(store)?,
                 5..17 => {
                     self.scrub(store, Repairs::RandomHalf)?;
                 }
-                17..20 => self.read(store),
+                17..20 => self.read_records(store),
                 20 | 21 => self.offer_any_batch(store)?,
                 22 | 23 => offline::run_random_tool(self.run, &self.disk, &self.faults),
                 24 => self.fill_disk(),
@@ -184,7 +184,7 @@ impl Node<'_> {
         self.disk.limit_free_space(Some(free_bytes));
     }
 
-    fn damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
+    fn inject_damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let content_before = self.disk.content(&self.newest_segment()).unwrap_or_default();
         // Damage to the last write looks like a torn write, so an empty write follows those that may be damaged.
         store.write(&WriteBatch::default())?;
@@ -201,7 +201,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    fn read(&mut self, store: &mut Store) {
+    fn read_records(&mut self, store: &mut Store) {
         for _ in 0..8 {
             if let Err(error) = self.run.history.model.try_records(store) {
                 self.faults.assert_explains(&error, Severity::FailsReads);
@@ -310,10 +310,10 @@ impl Node<'_> {
         Ok(())
     }
 
-    fn back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
+    fn damage_and_back_up(&mut self, store: &mut Store) -> Result<(), StorageError> {
         self.run.history.install_snapshot(store, EMPTY_STATE_BYTES)?;
         self.make_durable();
-        self.damage(store)?;
+        self.inject_damage(store)?;
         offline::back_up(self.run, &self.disk, &self.faults);
         Ok(())
     }

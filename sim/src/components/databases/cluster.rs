@@ -19,11 +19,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Stored;
 use rivven_cluster::wire::codec;
 
+use super::database::UNREADABLE;
 use super::disk::Disk;
 use super::host::Host;
 use super::marks::Mark;
 use super::rows::random_command;
-use super::table::UNREADABLE;
 use crate::components::MarkCounts;
 use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
 use crate::kit::runtime::choice::{below, pick};
@@ -81,7 +81,7 @@ impl Cluster {
         self.heal();
         let command_count = 40;
         let bytes_max = 1000;
-        self.write(command_count, bytes_max);
+        self.propose_commands(command_count, bytes_max);
         self.run_for_millis(3000);
         self.heal();
     }
@@ -118,7 +118,7 @@ impl Cluster {
                 None => {
                     let command_count = 1;
                     let bytes_max = 10;
-                    self.write(command_count, bytes_max);
+                    self.propose_commands(command_count, bytes_max);
                 }
             }
             self.run_for(Duration::from_secs(1));
@@ -141,7 +141,7 @@ impl Cluster {
             return;
         }
         let host = self.hosts.get_mut(&id).expect("one of the three");
-        let node = match host.start(&mut self.rng, self.processes.now) {
+        let node = match host.start_node(&mut self.rng, self.processes.now) {
             Ok(node) => node,
             Err(error) => {
                 assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
@@ -157,18 +157,18 @@ impl Cluster {
     pub(super) fn crash(&mut self, id: NodeId) {
         self.print_event(format_args!("node {id} crashes"));
         let loses_power = self.rng.chance(1, 2);
-        let host = self.host(id);
+        let host = self.host_mut(id);
         host.disk = host.disk.after_crash(loses_power);
         self.processes.running.remove(&id);
         self.served_indexes.remove(&id);
     }
 
-    pub(super) fn host(&mut self, id: NodeId) -> &mut Host {
+    pub(super) fn host_mut(&mut self, id: NodeId) -> &mut Host {
         self.hosts.get_mut(&id).expect("one of the three")
     }
 
     /// Proposes `count` random commands to each leader.
-    pub(super) fn write(&mut self, count: u64, bytes_max: u64) {
+    pub(super) fn propose_commands(&mut self, count: u64, bytes_max: u64) {
         for id in self.processes.leaders() {
             for number in 0..count {
                 let command = random_command(&mut self.rng, bytes_max);
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     fn send_request(&mut self, id: NodeId, delay_millis: u64, request: Request) {
-        let input = self.processes.request(id, Caller::Operator, request);
+        let input = self.processes.register_request(id, Caller::Operator, request);
         self.schedule(id, delay_millis, Work::Input(input));
     }
 
@@ -341,7 +341,7 @@ impl Driver for Cluster {
     }
 
     fn run_task(&mut self, id: NodeId, task: StoreTask) -> NodeInput {
-        task.run(&mut self.host(id).log)
+        task.run(&mut self.host_mut(id).log)
     }
 
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {

@@ -24,7 +24,7 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         self.padding_bytes + self.rows.0.values().chain(self.journal.values()).map(Bytes::len).sum::<usize>()
     }
 }
@@ -63,7 +63,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn used_bytes(&self) -> usize {
-        self.committed.bytes() + self.files.values().map(|file| file.bytes.len()).sum::<usize>()
+        self.committed.size_bytes() + self.files.values().map(|file| file.bytes.len()).sum::<usize>()
     }
 
     fn free_bytes(&self) -> usize {
@@ -71,13 +71,13 @@ impl State {
     }
 
     /// Replaces the tables durably, without counting a change.
-    pub(super) fn replace(&mut self, tables: Tables) {
+    pub(super) fn replace_tables(&mut self, tables: Tables) {
         self.committed = Arc::new(tables);
         self.synced = Arc::clone(&self.committed);
     }
 
     pub(super) fn commit(&mut self, tables: Tables, sync: bool) -> io::Result<()> {
-        self.count_change(tables.bytes().saturating_sub(self.committed.bytes()))?;
+        self.count_change(tables.size_bytes().saturating_sub(self.committed.size_bytes()))?;
         self.committed = Arc::new(tables);
         if sync {
             self.count_change(0)?;
@@ -96,7 +96,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn file(&mut self, name: &str) -> io::Result<&mut File> {
+    pub(super) fn file_mut(&mut self, name: &str) -> io::Result<&mut File> {
         Ok(self.files.get_mut(name).ok_or(io::ErrorKind::NotFound)?)
     }
 }
@@ -196,7 +196,7 @@ pub(super) struct OpenFile {
 
 impl FileBytes for OpenFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(to_u64(self.disk.state().file(&self.name)?.bytes.len()))
+        Ok(to_u64(self.disk.state().file_mut(&self.name)?.bytes.len()))
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -207,7 +207,7 @@ impl FileBytes for OpenFile {
                 state.changes_until_crash = state.install_changes_until_crash;
             }
         }
-        buffer.copy_from_slice(&state.file(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
+        buffer.copy_from_slice(&state.file_mut(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl FileBytes for OpenFile {
         );
         let mut state = self.disk.begin_change(bytes.len())?;
         let corrupts_next_write = core::mem::take(&mut state.corrupts_next_write);
-        let file = &mut state.file(&self.name)?.bytes;
+        let file = &mut state.file_mut(&self.name)?.bytes;
         file.resize(to_usize(offset), 0);
         file.extend_from_slice(bytes);
         let flipped_bits = if corrupts_next_write { 0b1 } else { 0 };
@@ -228,7 +228,7 @@ impl FileBytes for OpenFile {
 
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.disk.begin_change(0)?;
-        let file = state.file(&self.name)?;
+        let file = state.file_mut(&self.name)?;
         file.synced_length = file.bytes.len();
         Ok(())
     }

@@ -7,11 +7,11 @@ use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMac
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::Cluster;
+use super::database::History;
 use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
 use super::operator;
 use super::rows::random_command;
-use super::table::History;
 use crate::components::driver::three_node_ids;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -58,7 +58,7 @@ const WEIGHTS: [(Step, usize); 13] = [
 ];
 
 /// Takes one step, restarts the nodes that have crashed, and lets some time pass.
-pub(super) fn step(cluster: &mut Cluster) {
+pub(super) fn run_step(cluster: &mut Cluster) {
     let fetching_node = cluster
         .processes
         .running
@@ -97,7 +97,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Write => {
             let count = rng.between(1, 30);
             let bytes_max = *pick(rng, &[10, 600, 2000]);
-            cluster.write(count, bytes_max);
+            cluster.propose_commands(count, bytes_max);
         }
         Step::Query => {
             for _ in 0..*pick(rng, &[1, 1, 2, 4, 4, 40]) {
@@ -109,10 +109,10 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
             for _ in 0..2 {
                 let count = 16;
                 let bytes_max = 1500;
-                cluster.write(count, bytes_max);
+                cluster.propose_commands(count, bytes_max);
                 cluster.run_for_millis(1200);
             }
-            cluster.host(id).is_isolated = false;
+            cluster.host_mut(id).is_isolated = false;
         }
         Step::Repair => {
             for host in cluster.hosts.values() {
@@ -153,7 +153,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Upgrade => {
             for id in three_node_ids() {
                 cluster.crash(id);
-                cluster.host(id).version_max += 1;
+                cluster.host_mut(id).version_max += 1;
             }
         }
         Step::Rehearse => rehearse_recovery(cluster, id),
@@ -224,11 +224,11 @@ fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
     }
     host.may_lack_state = true;
     host.disk.state().capacity = None;
-    host.disk.state().replace(tables.clone());
-    assert_eq!(host.open().err(), expected_error);
+    host.disk.state().replace_tables(tables.clone());
+    assert_eq!(host.open_database().err(), expected_error);
     if expected_error.is_some() {
         assert!(host.disk.tables() == tables, "a refused database was changed");
-        host.disk.state().replace(Tables::default());
+        host.disk.state().replace_tables(Tables::default());
     }
 }
 
@@ -237,7 +237,7 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut foreign_host = host.clone();
     foreign_host.disk = Disk::default();
     foreign_host.history = History::default();
-    let mut stored = foreign_host.open().expect("it is new");
+    let mut stored = foreign_host.open_database().expect("it is new");
     assert!(stored.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
     let snapshot = stored.stored().expect("it is on disk").snapshot();
     let restore_index = rng.between(1, 60);

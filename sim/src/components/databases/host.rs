@@ -11,9 +11,9 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{CopyMethod, DatabaseError, Stored};
 use rivven_cluster::time::Instant;
 
+use super::database::{History, Table};
 use super::disk::Disk;
 use super::rows::{InMemory, Rows};
-use super::table::{History, Table};
 use crate::components::driver::{self, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
@@ -91,7 +91,7 @@ impl Host {
         self.log.recover().expect("memory does not fail")
     }
 
-    pub(super) fn write(&mut self, batch: &WriteBatch) {
+    pub(super) fn write_log(&mut self, batch: &WriteBatch) {
         self.log.write(batch).expect("memory does not fail");
     }
 
@@ -109,7 +109,7 @@ impl Host {
         InMemory { rows: Rows::default(), version_max: self.version_max }
     }
 
-    pub(super) fn open(&self) -> Result<Stored, DatabaseError> {
+    pub(super) fn open_database(&self) -> Result<Stored, DatabaseError> {
         let table = Table {
             disk: self.disk.clone(),
             transaction: self.disk.tables(),
@@ -136,8 +136,9 @@ impl Host {
         Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 
-    pub(super) fn start(&mut self, rng: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
-        let mut node = Node::start(self.config(), Seed::new(rng.draw()), self.durable(), self.open()?, now)?;
+    pub(super) fn start_node(&mut self, rng: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
+        let mut node =
+            Node::start(self.config(), Seed::new(rng.draw()), self.durable(), self.open_database()?, now)?;
         node.offload();
         Ok(node)
     }

@@ -9,13 +9,13 @@
 //! A node halts only if its disk has failed, and all nodes serve the same state once the faults have ended.
 
 mod cluster;
+mod database;
 mod disk;
 mod faults;
 mod host;
 mod marks;
 mod operator;
 mod rows;
-mod table;
 
 use core::num::NonZeroU16;
 
@@ -43,9 +43,9 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut cluster = Cluster::new(rng, verbose);
     let result = caught(|| {
         cluster.bootstrap();
-        cluster.step_during_read = Some(faults::step);
+        cluster.step_during_read = Some(faults::run_step);
         for _ in 0..STEPS {
-            faults::step(&mut cluster);
+            faults::run_step(&mut cluster);
         }
         cluster.heal();
     });

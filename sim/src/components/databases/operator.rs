@@ -20,11 +20,11 @@ use rivven_cluster::state_machine::{CopyMethod, DatabaseError, QueryContext, Sta
 use rivven_cluster::time::{Instant, WallSeconds};
 use rivven_cluster::wire::codec;
 
+use super::database::History;
 use super::disk::{Disk, Tables};
 use super::host::Host;
 use super::marks::Mark;
 use super::rows::{Summary, random_command};
-use super::table::History;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -37,14 +37,14 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     }
     // Sync the tables, so that all forks begin with the same disk.
     let tables = host.disk.tables();
-    host.disk.state().replace(tables);
+    host.disk.state().replace_tables(tables);
     let mut survivor = host.fork(rng);
     let durable = host.durable();
     let wall_clock = WallSeconds(*pick(rng, &[0, 1_000_000]));
-    survivor.write(&durable.survive_at(host.id, wall_clock).expect("it is a member").batch);
+    survivor.write_log(&durable.survive_at(host.id, wall_clock).expect("it is a member").batch);
     let mut interrupted_survivor = survivor.fork(rng);
     let recovery_result = recover(&mut survivor, rng, marks);
-    if let Err(error) = verify_database(&durable, &mut host.open().expect("it has been open")) {
+    if let Err(error) = verify_database(&durable, &mut host.open_database().expect("it has been open")) {
         assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
         let is_refused = matches!(recovery_result, Err(StartError::Database(DatabaseError::Gap(_))));
         assert!(
@@ -57,13 +57,13 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     marks.add(Mark::Recovered, 1);
 
     interrupted_survivor.disk.state().changes_until_crash = Some(rng.below(12));
-    if let Err(error) = interrupted_survivor.start(rng, Instant::ORIGIN) {
+    if let Err(error) = interrupted_survivor.start_node(rng, Instant::ORIGIN) {
         assert!(interrupted_survivor.disk.state().has_failed, "a survivor does not start: {error}");
     }
     let repeated_result = recover(&mut interrupted_survivor.fork(rng), rng, marks);
     assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
-    let mut database = host.open().expect("it has been open");
+    let mut database = host.open_database().expect("it has been open");
     let backup = back_up(&mut host, &mut database);
     let mut restored_host = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
     restored_host.history = host.history;
@@ -81,22 +81,22 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
 
 /// Lets a survivor make its first write. As the only voter, it must then start with its database, and not without.
 fn check_start_needs_database(mut host: Host, rng: &mut Stream) {
-    let mut node = host.start(rng, Instant::ORIGIN).expect("it has started before");
+    let mut node = host.start_node(rng, Instant::ORIGIN).expect("it has started before");
     while let Some(output) = node.poll() {
         if let Output::Write(batch) = output {
-            host.write(&batch);
+            host.write_log(&batch);
         }
     }
-    assert_eq!(host.fork(rng).start(rng, Instant::ORIGIN).err(), None);
+    assert_eq!(host.fork(rng).start_node(rng, Instant::ORIGIN).err(), None);
     host.disk = Disk::default();
-    assert_eq!(host.start(rng, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
+    assert_eq!(host.start_node(rng, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
 }
 
 /// Completes a forced recovery without writing to the log, and checks the rows.
 fn recover(host: &mut Host, rng: &mut Stream, marks: &mut MarkCounts) -> Result<Summary, StartError> {
     let commit = host.durable().hard_state.commit;
     let last_committed_change = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
-    let mut node = host.start(rng, Instant::ORIGIN)?;
+    let mut node = host.start_node(rng, Instant::ORIGIN)?;
     let rows = host.disk.after_power_loss().tables().rows;
     let summary = rows.summary();
     assert!(rows.is_whole(), "a survivor continues with incomplete rows");
@@ -140,7 +140,7 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
         2 => first_attempt.disk.state().corrupts_next_write = true,
         // The database is empty, and ignores the file that it should install.
         3 => {
-            first_attempt.disk.state().replace(Tables::default());
+            first_attempt.disk.state().replace_tables(Tables::default());
             first_attempt.disk.state().ignores_files = true;
         }
         // There is no directory in which to spool the copy.
@@ -164,12 +164,12 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
 }
 
 fn try_restore(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
-    restore_into(&mut host.open()?, &host.owner(), backup)
+    restore_into(&mut host.open_database()?, &host.owner(), backup)
 }
 
 /// Restores a backup in the middle of a query. The database must be new.
 fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, BackupError> {
-    let mut database = host.open()?;
+    let mut database = host.open_database()?;
     let owner = host.owner();
     let owned_backup = backup.to_vec();
     let query = database.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
@@ -198,7 +198,8 @@ fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     let backup = back_up(&mut host, &mut previous_machine);
     // The next version of the application adds the database beside the key-value store.
     host.version_max += 1;
-    let mut machine = WithMap::new(host.open().expect("it has been open")).machine_since(host.version_max);
+    let mut machine =
+        WithMap::new(host.open_database().expect("it has been open")).machine_since(host.version_max);
     host.disk.state().changes_until_crash = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
@@ -249,7 +250,7 @@ fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Str
             node.handle(now, input);
             while let Some(output) = node.poll() {
                 if let Output::Write(batch) = output {
-                    host.write(&batch);
+                    host.write_log(&batch);
                     inputs.push_back(Input::Written(batch.id));
                 } else if let Output::SaveSnapshot(_) = output {
                     inputs.push_back(Input::SnapshotSaved);

@@ -77,7 +77,7 @@ impl Rows {
         self.0.insert(SUMMARY_KEY, codec::encode(&summary).into());
     }
 
-    pub(super) fn write(&mut self, context: &Context, command: &[u8]) {
+    pub(super) fn apply_command(&mut self, context: &Context, command: &[u8]) {
         let key = (command[0] % KEY_END).max(SUMMARY_KEY + 1);
         let previous_value = self.0.insert(key, Bytes::copy_from_slice(command));
         self.update(|summary| {
@@ -95,7 +95,7 @@ impl Rows {
 
     pub(super) fn fire_timer(&mut self, context: &Context) {
         // The timer writes the first key that does not set it again.
-        self.write(context, &[TIMED_KEY_END]);
+        self.apply_command(context, &[TIMED_KEY_END]);
         self.update(|summary| summary.deadline = None);
     }
 }
@@ -122,7 +122,7 @@ impl StateMachine for InMemory {
     }
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        self.rows.write(context, command);
+        self.rows.apply_command(context, command);
         Bytes::new()
     }
 

@@ -132,7 +132,7 @@ impl Cluster {
         if !self.processes.running.contains_key(&node) {
             return None;
         }
-        let input = self.processes.request(node, Caller::Operator, request);
+        let input = self.processes.register_request(node, Caller::Operator, request);
         let id = self.processes.last_request_id;
         self.handle_and_drain(node, input);
         self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));

@@ -38,7 +38,7 @@ impl World {
         Instant::ORIGIN + Duration::from_millis(self.now_millis)
     }
 
-    pub(super) fn join(&mut self) {
+    pub(super) fn add_member(&mut self) {
         let session = self.next_entry_context(None).index;
         let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
@@ -110,7 +110,7 @@ impl World {
                     // The session of a member ends soon after it, as after a crash. One that did not want to leave is replaced.
                     self.crash(session);
                     if !member.is_leaving {
-                        self.join();
+                        self.add_member();
                     }
                 }
                 return;
@@ -131,7 +131,7 @@ impl World {
                 if let Some(assigned) = member.readers.get_mut(&number)
                     && assigned.token == token
                 {
-                    self.read(session, number, token, &mut assigned.reader);
+                    self.read_partition(session, number, token, &mut assigned.reader);
                 }
             }
             Event::Processed(records) => self.finish_processing(member, records),
@@ -253,7 +253,7 @@ impl World {
         member.group.handle(self.now(), GroupInput::Finished);
     }
 
-    fn read(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
+    fn read_partition(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
         let id = PartitionId { topic: self.topic, number };
         let request = reader.request(READ_BYTES_MAX, Duration::ZERO);
         let next_read = Event::Read { number, token };
@@ -291,7 +291,7 @@ impl World {
         if let Discontinuity::Differs { from: None, .. } = discontinuity {
             // The reader cannot tell where the logs diverge, so it reads the whole partition again.
             if let Some(partition) = self.partitions.get(&number) {
-                self.repeatable_records.extend(partition.values());
+                self.repeatable_records.extend(partition.retained_values());
             }
             self.mark(Mark::LogDivergedAtUnknownOffset);
         } else if let Discontinuity::Differs { .. } = discontinuity {

@@ -165,11 +165,11 @@ impl World {
             partition.stale_high_watermark = None;
         }
         // At least one member must remain to process the records.
-        self.join();
+        self.add_member();
         self.run_until(RUN_END_MILLIS);
         for (number, partition) in &self.partitions {
             let skipped_record =
-                partition.values().into_iter().find(|value| !self.processed_records.contains(value));
+                partition.retained_values().into_iter().find(|value| !self.processed_records.contains(value));
             assert!(
                 skipped_record.is_none(),
                 "the group has skipped record {skipped_record:?} of partition {number}"
@@ -210,7 +210,7 @@ impl World {
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
         let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
         match roll {
-            0..8 if session.is_none() => self.join(),
+            0..8 if session.is_none() => self.add_member(),
             0..6 if let Some(session) = session => self.schedule(session, Event::Leave),
             8 => self.add_partition(),
             9..40 => partition.elect(&mut self.rng),
@@ -238,7 +238,7 @@ impl World {
 
     /// Rewinds the committed offset of a partition as an operator does. The group must process its records again.
     fn reset_position(&mut self, number: u32) {
-        for value in self.partitions[&number].values() {
+        for value in self.partitions[&number].retained_values() {
             self.processed_records.remove(&value);
         }
         let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());

@@ -15,7 +15,7 @@ pub(super) struct Partition {
     /// All batches, also those before the start.
     batches: Vec<Batch>,
     /// The log start offset. The records before it are deleted.
-    start: Offset,
+    start_offset: Offset,
     /// Log of the leader before the last unclean election. The next unclean election can bring it back.
     previous_log: Vec<Batch>,
     /// The outdated high watermark that a new leader reports until its first write.
@@ -23,7 +23,7 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    fn end(&self) -> Offset {
+    fn end_offset(&self) -> Offset {
         self.batches.last().map(Batch::end).unwrap_or_default()
     }
 
@@ -32,7 +32,7 @@ impl Partition {
         let new_records: Vec<Record> = (0..count)
             .map(|position| Record { key: None, value: format!("{time_millis}.{position}").into() })
             .collect();
-        let first = self.end();
+        let first = self.end_offset();
         let epoch = self.epoch;
         let time = WallSeconds::UNKNOWN;
         let records = records::encode(&new_records);
@@ -48,7 +48,7 @@ impl Partition {
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
     pub(super) fn elect_uncleanly(&mut self, rng: &mut Stream) -> Vec<Bytes> {
-        let previous_values = self.values();
+        let previous_values = self.retained_values();
         let end = self.random_boundary(rng);
         if self.previous_log.is_empty() || rng.chance(1, 2) {
             self.previous_log = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
@@ -56,38 +56,38 @@ impl Partition {
         // `previous_log` now holds the log of the new leader.
         core::mem::swap(&mut self.batches, &mut self.previous_log);
         self.elect(rng);
-        let remaining_values = self.values();
+        let remaining_values = self.retained_values();
         previous_values.into_iter().filter(|value| !remaining_values.contains(value)).collect()
     }
 
     pub(super) fn trim(&mut self, rng: &mut Stream) {
-        self.start = self.random_boundary(rng);
+        self.start_offset = self.random_boundary(rng);
         self.stale_high_watermark = None;
         self.previous_log.clear();
     }
 
     /// Draws an offset, and rounds it down to the end of a batch.
     fn random_boundary(&self, rng: &mut Stream) -> Offset {
-        let offset = Offset::new(rng.between(self.start.value(), self.end().value() + 1));
+        let offset = Offset::new(rng.between(self.start_offset.value(), self.end_offset().value() + 1));
         self.batches.iter().map(Batch::end).rfind(|end| *end <= offset).unwrap_or_default()
     }
 
     /// Returns the values of all records from the start on.
-    pub(super) fn values(&self) -> Vec<Bytes> {
-        let retained_batches = self.batches.iter().filter(|batch| self.start < batch.end());
+    pub(super) fn retained_values(&self) -> Vec<Bytes> {
+        let retained_batches = self.batches.iter().filter(|batch| self.start_offset < batch.end());
         let decoded = retained_batches
             .flat_map(|batch| records::decode(&batch.records, batch.count).expect("it was encoded here"));
         decoded.map(|record| record.value).collect()
     }
 
     pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
-        let start = self.start;
-        let end = self.stale_high_watermark.unwrap_or(self.end());
+        let start = self.start_offset;
+        let end = self.stale_high_watermark.unwrap_or(self.end_offset());
         let PartitionRequest::Consume(consume) = request else {
             return Ok(Answer::Offsets {
                 start,
                 high_watermark: end,
-                end: self.end(),
+                end: self.end_offset(),
                 followers: Vec::new(),
             });
         };

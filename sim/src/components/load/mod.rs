@@ -69,8 +69,8 @@ fn get() -> Request {
 impl World {
     /// Returns whether a follower applies in time what the leader has applied so far.
     fn run_until_caught_up(&mut self, follower: NodeId, leader: NodeId, timeout: Duration) -> bool {
-        let leader_applied = self.processes.applied(leader);
-        self.run_until(timeout, |world| world.processes.applied(follower) >= leader_applied)
+        let leader_applied = self.processes.applied_index(leader);
+        self.run_until(timeout, |world| world.processes.applied_index(follower) >= leader_applied)
     }
 
     fn send_and_await_success(&mut self, node: NodeId, request: Request, timeout: Duration) -> bool {
@@ -115,8 +115,8 @@ fn constant_reads(world: &mut World) {
         world.write(leader, key, SMALL_VALUE_BYTES);
     }
     let reconnect_at = world.processes.now + SECOND / 10;
-    let leader_applied = world.processes.applied(leader);
-    while world.processes.applied(follower) < leader_applied {
+    let leader_applied = world.processes.applied_index(leader);
+    while world.processes.applied_index(follower) < leader_applied {
         assert!(world.processes.now < reconnect_at + SECOND, "reads keep a follower from its log");
         if world.processes.now >= reconnect_at {
             world.isolated_nodes.clear();
@@ -230,8 +230,8 @@ fn lost_sender(world: &mut World) {
     world.isolated_nodes.insert(leader);
     world.run_for(SECOND * 8);
     assert_eq!(
-        world.processes.applied(follower),
-        world.processes.applied(other_follower),
+        world.processes.applied_index(follower),
+        world.processes.applied_index(other_follower),
         "the follower has not caught up"
     );
     assert_eq!(

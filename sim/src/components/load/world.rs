@@ -82,7 +82,7 @@ impl World {
 
     /// Lets a caller in the process of a node send a request.
     pub(super) fn send_request(&mut self, node: NodeId, request: Request) {
-        let input = self.processes.request(node, Caller::Operator, request);
+        let input = self.processes.register_request(node, Caller::Operator, request);
         self.processes.schedule(node, Duration::ZERO, Work::Input(input));
     }
 

@@ -115,7 +115,7 @@ pub(super) fn impersonate_driver(world: &mut World, node: u64) {
     } else {
         Input::Request { id: reserved_id, from: Caller::Client, request }.into()
     };
-    world.processes.process_mut(node).pending.insert(reserved_id);
+    world.processes.process_mut(node).pending_requests.insert(reserved_id);
     world.checker.pending.insert((node, reserved_id), Expected::Rejection);
     world.handle_and_drain(node, input);
 }
@@ -150,7 +150,7 @@ fn read_metadata(_: &mut World, _: u64) -> (Request, Expected) {
 }
 
 fn follow_metadata(world: &mut World, node: u64) -> (Request, Expected) {
-    (Request::FollowMetadata { after: world.processes.applied(node) }, Expected::Anything)
+    (Request::FollowMetadata { after: world.processes.applied_index(node) }, Expected::Anything)
 }
 
 fn any_request(world: &mut World, node: u64) -> (Request, Expected) {
@@ -189,7 +189,7 @@ fn open_session(world: &mut World, _: u64) -> (Request, Expected) {
 
 fn watch(world: &mut World, node: u64) -> (Request, Expected) {
     let watch =
-        kv::Query::Watch { range: Range::key(Bytes::from("a")), after: world.processes.applied(node) };
+        kv::Query::Watch { range: Range::key(Bytes::from("a")), after: world.processes.applied_index(node) };
     (Request::QueryStale { query: watch.encode() }, Expected::Anything)
 }
 
@@ -244,7 +244,7 @@ fn inspect(world: &mut World, node: u64) -> (Request, Expected) {
         // The rate 0 disables the scrub.
         5 => Request::scrub_rate(if world.rng.below(2) == 0 { 0 } else { 1 << 28 }),
         6 => envelope::request(*pick(&mut world.rng, &[envelope::HEALTH, envelope::UNKNOWN]), &()),
-        7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied(node).next()),
+        7 => envelope::request(envelope::AWAIT_APPLIED, &world.processes.applied_index(node).next()),
         _ => envelope::request(envelope::ACCESS, &envelope::OWN_GRANTS),
     };
     (request, Expected::Anything)

@@ -128,7 +128,7 @@ impl World {
 
     /// Passes a request to a node, without draining it.
     pub(super) fn submit(&mut self, node: u64, from: Sender, request: Request, expected: Expected) {
-        let input = self.processes.request(node, from, request);
+        let input = self.processes.register_request(node, from, request);
         self.checker.pending.insert((node, self.processes.last_request_id), expected);
         self.processes.handle(node, input);
     }

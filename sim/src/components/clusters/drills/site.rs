@@ -169,7 +169,7 @@ impl Site {
             let Some(command_index) = command_index else { return true };
             site.active_member_hosts()
                 .into_iter()
-                .all(|host| site.fleet.processes.applied(host) >= command_index)
+                .all(|host| site.fleet.processes.applied_index(host) >= command_index)
         });
     }
 

@@ -62,7 +62,7 @@ impl Database for Table {
             context.version,
             "the rows have another version than a command"
         );
-        self.transaction.rows.write(context, command);
+        self.transaction.rows.apply_command(context, command);
         self.transaction.padding_bytes = self.padding_bytes;
         Ok(self.check_history())
     }
@@ -115,7 +115,7 @@ impl Database for Table {
             let (tables, _length) = codec::decode_prefix(content)?;
             self.transaction = tables;
         }
-        disk.replace(self.transaction.clone());
+        disk.replace_tables(self.transaction.clone());
         Ok(())
     }
 
