@@ -71,7 +71,8 @@ use crate::kit::linearizability::RegisterCall;
 /// fn main() {
 ///     for seed in 13..16 {
 ///         let scenario = Scenario::draw(seed, WorldKind::Pure);
-///         if let Some(shrunk) = shrink(&scenario, 300, &run) {
+///         let runs_max = 300;
+///         if let Some(shrunk) = shrink(&scenario, runs_max, &run) {
 ///             panic!("seed {seed}: {}\n{}", shrunk.violation, shrunk.scenario.to_text());
 ///         }
 ///     }
@@ -80,10 +81,10 @@ use crate::kit::linearizability::RegisterCall;
 pub trait Application: Clone {
     /// The state machine that every node runs.
     type Machine: StateMachine;
-    /// The state that a client keeps between its calls.
+    /// The state that a simulated client keeps between its calls, such as the values that it has read.
     type Memory: Clone + Default;
 
-    /// Creates the initial state machine of a node. Every call must return the same state.
+    /// Creates the initial state machine of a node. It must always return the same state.
     fn machine(&self) -> Self::Machine;
 
     /// Returns the number of releases of the application. The default is 1.
@@ -103,23 +104,23 @@ pub trait Application: Clone {
 
     /// Opens the state machine of a node whose state is [on disk](rivven_cluster::state_machine::Stored).
     ///
-    /// `disk` belongs to the node. It survives the process, and loses power and fails together with the node's log. It is
-    /// a redb `StorageBackend`, and has [named files](Device::files) for other engines and for `Stored::folder`. The
-    /// default ignores it, and calls [`machine_of`](Application::machine_of).
+    /// `disk` is the node's simulated disk. It survives the process, and loses power and fails together with the node's log.
+    /// It is a redb `StorageBackend`, and has [named files](Device::files) for other storage engines and for
+    /// `Stored::folder`. The default implementation ignores `disk`, and calls [`machine_of`](Application::machine_of).
     ///
     /// # Errors
     ///
-    /// Returns the error of the database. That is a violation unless the disk has a fault.
+    /// Returns the error of the database. The simulator reports it as a violation unless the disk has a fault.
     fn machine_on(&self, release: u16, _disk: Device) -> DatabaseResult<Self::Machine> {
         Ok(self.machine_of(release))
     }
 
     /// Generates a client's next call.
     ///
-    /// To keep the run deterministic, take all randomness from `rng`.
+    /// `ticket` is the unique ID of the call. To keep the run deterministic, take all randomness from `rng`.
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call;
 
-    /// Updates a client's memory with the result of its last call.
+    /// Handles the response to a client's last call: `answer` is what the state machine has returned.
     fn told(&self, _memory: &mut Self::Memory, _call: &Call, _answer: &[u8]) {}
 
     /// Describes a command for violations and for the [report](crate::kit::report).
@@ -127,7 +128,7 @@ pub trait Application: Clone {
         None
     }
 
-    /// Describes the result of a command.
+    /// Describes the answer to a command, like [`describe_command`](Application::describe_command).
     fn describe_answer(&self, _command: &[u8], _answer: &[u8]) -> Option<String> {
         None
     }
@@ -141,15 +142,16 @@ pub trait Application: Clone {
         Ok(())
     }
 
-    /// Describes a call as an operation on a register, or returns `None` if it is not one.
+    /// Interprets a call as a read, write or compare-and-set of a register, or returns `None` if it is none of these.
     ///
-    /// The simulator can check the history of each register for linearizability, without trusting the order of the
-    /// log. These operations are also readable in a history file.
+    /// `answer` is `None` if the client has received none. The simulator can check the history of each register for
+    /// linearizability, without trusting the order of the log. It also decodes these operations in an exported history.
     fn register(&self, _call: &Call, _answer: Option<&[u8]>) -> Option<RegisterCall> {
         None
     }
 
-    /// Returns whether the [coordination workload](crate::cluster::workload::coordination) may run alongside this application's clients.
+    /// Returns whether the [coordination workload](crate::cluster::workload::coordination) (locks, transactions and
+    /// watches) may run alongside this application's clients.
     ///
     /// Return `true` only if the state machine is a [`KeyValue`](rivven_cluster::KeyValue) or a
     /// [`WithMap`](rivven_cluster::kv::WithMap).
@@ -157,34 +159,36 @@ pub trait Application: Clone {
         false
     }
 
-    /// Returns whether clients fill the disks of the built-in application's databases.
+    /// Returns whether extra clients write until the disks are full. Only the built-in application has such clients.
     #[doc(hidden)]
     fn has_hoarders(&self) -> bool {
         false
     }
 
-    /// Returns whether this is the built-in application, whose ledger the model knows.
+    /// Returns whether this is the simulator's built-in application, of whose state the checkers have a model.
     #[doc(hidden)]
     fn is_built_in(&self) -> bool {
         false
     }
 
-    /// Returns the time at which clients begin a burst of commands for those databases, in milliseconds.
+    /// Returns the time at which extra clients send a burst of commands, if they do. Only the built-in application has them.
     #[doc(hidden)]
     fn burst_at_ms(&self) -> Option<u64> {
         None
     }
 
-    /// Creates the state machine of another application, with another name in its [`rules`](StateMachine::rules).
+    /// Creates the state machine of a different application, with a different name in its [`rules`](StateMachine::rules).
     ///
-    /// The fault `wrong-program` starts a node with it. By default there is none, and that fault has no effect.
+    /// The fault `wrong-program` starts a node with it, as if an operator had deployed the wrong binary. With `None`, the
+    /// default, that fault has no effect.
     fn impostor(&self) -> Option<Self::Machine> {
         None
     }
 
-    /// Returns a command that stores `value` in the state and affects no result. The initial value is 0.
+    /// Returns a command that stores `value` in a part of the state that no answer depends on, and that is initially 0.
     ///
-    /// The fault `divergence` applies it on one node in some runs. By default there is none.
+    /// In some runs, the fault `divergence` applies it on only one node, so that the states differ while all answers agree.
+    /// By default there is no such command.
     fn silent_command(&self, _value: u64) -> Option<Bytes> {
         None
     }

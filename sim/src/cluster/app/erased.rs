@@ -1,7 +1,7 @@
-//! An application without its types, so that one copy of the pure world serves all applications.
+//! Type erasure for [`Application`], so that the pure world (the simulation without IO) is compiled only once.
 //!
-//! Each state machine and each client's memory refers to the application. So no method needs a downcast, which would require
-//! `'static`.
+//! Each erased state machine and each erased client memory carries an `Rc` of its typed application. So no method needs a
+//! downcast, which would require `'static`.
 
 use core::ops::{Deref, DerefMut};
 use std::rc::Rc;
@@ -18,30 +18,21 @@ use crate::kit::linearizability::RegisterCall;
 
 /// Any application, behind a trait object.
 #[derive(Clone)]
-pub(crate) struct Erased<'a>(Rc<dyn DynApplication<'a> + 'a>);
+pub(crate) struct Erased<'a> {
+    app: Rc<dyn DynApplication<'a> + 'a>,
+}
 
 impl<'a> Erased<'a> {
     pub(crate) fn new(app: impl Application + 'a) -> Erased<'a> {
-        Erased(Rc::new(Rc::new(app)))
+        // `DynApplication` is implemented for the inner `Rc`, which the state machines and memories share.
+        let typed_app = Rc::new(app);
+        Erased { app: Rc::new(typed_app) }
     }
 }
 
-/// Declares the methods that mention none of the application's types, or forwards them to a target.
-macro_rules! untyped_methods {
-    ($self:ident $(=> $target:expr)?) => {
-        method!($self $(=> $target)?, releases() -> u16);
-        method!($self $(=> $target)?, describe_command(command: &[u8]) -> Option<String>);
-        method!($self $(=> $target)?, describe_answer(command: &[u8], answer: &[u8]) -> Option<String>);
-        method!($self $(=> $target)?, register(call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall>);
-        method!($self $(=> $target)?, coordinates() -> bool);
-        method!($self $(=> $target)?, has_hoarders() -> bool);
-        method!($self $(=> $target)?, is_built_in() -> bool);
-        method!($self $(=> $target)?, burst_at() -> Option<u64>);
-        method!($self $(=> $target)?, silent_command(value: u64) -> Option<Bytes>);
-    };
-}
-
 /// Declares one method, or with `=> target` defines it as a call of the same method of the target.
+///
+/// The caller passes `self` as a token, because macro hygiene would otherwise hide it from `target`.
 macro_rules! method {
     ($self:ident, $method:ident($($name:ident: $type:ty),*) -> $result:ty) => {
         fn $method(&$self $(, $name: $type)*) -> $result;
@@ -53,41 +44,59 @@ macro_rules! method {
     };
 }
 
-// A default method would silently replace the application's.
+/// Expands to the methods of [`Application`] that mention no associated type.
+///
+/// `untyped_methods!(self)` declares them in a trait. `untyped_methods!(self => target)` forwards them to `target`.
+macro_rules! untyped_methods {
+    ($self:ident $(=> $target:expr)?) => {
+        method!($self $(=> $target)?, releases() -> u16);
+        method!($self $(=> $target)?, describe_command(command: &[u8]) -> Option<String>);
+        method!($self $(=> $target)?, describe_answer(command: &[u8], answer: &[u8]) -> Option<String>);
+        method!($self $(=> $target)?, register(call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall>);
+        method!($self $(=> $target)?, coordinates() -> bool);
+        method!($self $(=> $target)?, has_hoarders() -> bool);
+        method!($self $(=> $target)?, is_built_in() -> bool);
+        method!($self $(=> $target)?, burst_at_ms() -> Option<u64>);
+        method!($self $(=> $target)?, silent_command(value: u64) -> Option<Bytes>);
+    };
+}
+
+// A method that is not forwarded would silently use the trait's default instead of the application's own.
 #[deny(clippy::missing_trait_methods)]
 impl<'a> Application for Erased<'a> {
     type Machine = ErasedMachine<'a>;
     /// `None` before the first call of the client.
     type Memory = Option<Box<dyn DynMemory<'a> + 'a>>;
 
-    untyped_methods!(self => self.0);
+    untyped_methods!(self => self.app);
 
     fn machine(&self) -> ErasedMachine<'a> {
-        self.0.machine()
+        self.app.machine()
     }
 
     fn machine_of(&self, release: u16) -> ErasedMachine<'a> {
-        self.0.machine_of(release)
+        self.app.machine_of(release)
     }
 
     fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<ErasedMachine<'a>> {
-        self.0.machine_on(release, disk)
+        self.app.machine_on(release, disk)
     }
 
     fn impostor(&self) -> Option<ErasedMachine<'a>> {
-        self.0.impostor()
+        self.app.impostor()
     }
 
     fn check(&self, machine: &ErasedMachine<'a>) -> Result<(), String> {
-        machine.get_ref().0.check()
+        let BoxedMachine(machine) = machine.get_ref();
+        machine.check()
     }
 
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, rng: &mut Stream) -> Call {
-        memory.get_or_insert_with(|| self.0.new_memory()).call(ticket, rng)
+        memory.get_or_insert_with(|| self.app.new_memory()).call(ticket, rng)
     }
 
     fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
-        memory.get_or_insert_with(|| self.0.new_memory()).told(call, answer);
+        memory.get_or_insert_with(|| self.app.new_memory()).told(call, answer);
     }
 }
 
@@ -102,6 +111,7 @@ trait DynApplication<'a> {
 }
 
 impl<'a, A: Application + 'a> DynApplication<'a> for Rc<A> {
+    // `**self` is the `A` in the `Rc`. Forwarding to `self` would recurse.
     untyped_methods!(self => **self);
 
     fn machine(&self) -> ErasedMachine<'a> {
@@ -117,7 +127,7 @@ impl<'a, A: Application + 'a> DynApplication<'a> for Rc<A> {
     }
 
     fn impostor(&self) -> Option<ErasedMachine<'a>> {
-        Some(erase_machine(self, A::impostor(self)?))
+        A::impostor(self).map(|machine| erase_machine(self, machine))
     }
 
     fn new_memory(&self) -> Box<dyn DynMemory<'a> + 'a> {
@@ -132,16 +142,17 @@ struct WithApp<A, T> {
     value: T,
 }
 
-type ErasedMachine<'a> = IndirectMachine<CheckedMachine<'a>>;
+/// The state machine of [`Erased`]. `IndirectMachine` implements [`StateMachine`] for a pointer to one.
+type ErasedMachine<'a> = IndirectMachine<BoxedMachine<'a>>;
 
 fn erase_machine<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> ErasedMachine<'a> {
-    IndirectMachine::new(CheckedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
+    IndirectMachine::new(BoxedMachine(Box::new(WithApp { app: Rc::clone(app), value: machine })))
 }
 
-/// Points to a state machine, and can check its invariants.
-pub(crate) struct CheckedMachine<'a>(Box<dyn DynMachine<'a> + 'a>);
+/// A [`DynMachine`] that dereferences to its state machine.
+pub(crate) struct BoxedMachine<'a>(Box<dyn DynMachine<'a> + 'a>);
 
-impl<'a> Deref for CheckedMachine<'a> {
+impl<'a> Deref for BoxedMachine<'a> {
     type Target = dyn StateMachine + 'a;
 
     fn deref(&self) -> &Self::Target {
@@ -149,13 +160,13 @@ impl<'a> Deref for CheckedMachine<'a> {
     }
 }
 
-impl DerefMut for CheckedMachine<'_> {
+impl DerefMut for BoxedMachine<'_> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         self.0.state_machine_mut()
     }
 }
 
-/// A state machine of any application.
+/// A state machine of any application, on which [`Application::check`] can be called.
 trait DynMachine<'a> {
     fn state_machine(&self) -> &(dyn StateMachine + 'a);
     fn state_machine_mut(&mut self) -> &mut (dyn StateMachine + 'a);
@@ -176,7 +187,7 @@ impl<'a, A: Application + 'a> DynMachine<'a> for WithApp<A, A::Machine> {
     }
 }
 
-/// The memory of a client of any application.
+/// The [`Application::Memory`] of any application, with the methods that generate a call and handle its answer.
 pub(crate) trait DynMemory<'a> {
     fn call(&mut self, ticket: Ticket, rng: &mut Stream) -> Call;
     fn told(&mut self, call: &Call, answer: &[u8]);

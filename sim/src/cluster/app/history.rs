@@ -15,7 +15,7 @@ use crate::cluster::app::{Application, Call, RegisterAction, RegisterCall, Ticke
 /// One call of one client. Times are in nanoseconds from the start of the run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Operation {
-    /// Ticket of the call.
+    /// Unique ID of the call.
     pub ticket: Ticket,
     /// The command or query, without its ticket.
     pub call: Call,
@@ -32,7 +32,7 @@ pub struct Operation {
 pub enum Outcome {
     /// The command was executed, or the query was answered.
     Done {
-        /// Index of the command in the log. For a query, the index up to which the answering state was applied.
+        /// Index of the command in the log. For a query, the applied index of the node that has answered it.
         index: LogIndex,
         /// Answer of the state machine.
         answer: Bytes,
@@ -47,7 +47,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns its name in a trace.
+    /// Returns the name of the variant, as a trace shows it.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Outcome::Done { .. } => "done",
@@ -77,12 +77,16 @@ pub struct History {
 }
 
 impl History {
-    /// Records a call.
+    /// Records that a client has sent a call.
     pub fn call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
         self.operation_indexes.insert(ticket, self.operations.len());
-        let returned = None;
-        let outcome = Outcome::Unknown;
-        self.operations.push(Operation { ticket, call, called_ns: now_ns, returned_ns: returned, outcome });
+        self.operations.push(Operation {
+            ticket,
+            call,
+            called_ns: now_ns,
+            returned_ns: None,
+            outcome: Outcome::Unknown,
+        });
     }
 
     /// Records the outcome of a call.
@@ -116,11 +120,11 @@ impl History {
         counts
     }
 
-    /// Writes one JSON object per line.
+    /// Exports the history as JSON Lines, with one line for each call.
     ///
     /// # Errors
     ///
-    /// The error of `out`.
+    /// Returns an error if writing to `out` fails.
     pub fn write<A: Application>(&self, app: &A, out: &mut impl Write) -> io::Result<()> {
         for operation in &self.operations {
             serde_json::to_writer(&mut *out, &JsonLine::of(app, operation))?;
@@ -138,8 +142,9 @@ struct JsonLine {
     key: String,
     value: serde_json::Value,
     result: serde_json::Value,
-    /// Times of the call and of its return, in nanoseconds.
+    /// Time of the call, in nanoseconds.
     call: u64,
+    /// Time of the return, in nanoseconds.
     r#return: Option<u64>,
     outcome: &'static str,
     /// Log index of an acknowledged call.
@@ -153,7 +158,7 @@ impl JsonLine {
             Outcome::Failed { .. } => (None, None, "fail"),
             Outcome::Unknown => (None, None, "unknown"),
         };
-        // The application describes a call as an operation on a register if it can.
+        // `Application::register` interprets the call as a read, write or compare-and-set of a register, if it is one.
         let register_call = app.register(&operation.call, answer.map(|answer| &answer[..]));
         let OperationFields { op, key, value, result } = match register_call {
             Some(register_call) => register_fields(register_call),
@@ -175,18 +180,22 @@ impl JsonLine {
 
 /// The fields of a [`JsonLine`] that say what a call did.
 struct OperationFields {
+    /// Kind of the operation, such as `read`.
     op: &'static str,
+    /// Key of the register; empty if the call is no register operation.
     key: String,
+    /// Argument of the operation.
     value: serde_json::Value,
     result: serde_json::Value,
 }
 
+/// Describes an operation on a register.
 fn register_fields(register_call: RegisterCall) -> OperationFields {
     use serde_json::Value::Null;
     let key = register_call.key;
     match register_call.action {
         RegisterAction::Read { found } => {
-            // The result is null both if the read has no answer and if the key is absent.
+            // `found` is `None` if the read has no answer, and `Some(None)` if the key is absent. Both become null.
             OperationFields { op: "read", key, value: Null, result: found.flatten().into() }
         }
         RegisterAction::Write { value } => {
@@ -201,6 +210,7 @@ fn register_fields(register_call: RegisterCall) -> OperationFields {
     }
 }
 
+/// Describes any other call by its bytes, in hexadecimal.
 fn hex_fields(operation: &Operation, answer: Option<&Bytes>) -> OperationFields {
     let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let result = answer.map(|answer| to_hex(answer)).into();

@@ -1,8 +1,11 @@
 //! The typed state machine of the built-in application: a ledger of accounts, in two releases.
 //!
-//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, alarms can be set, and
-//! snapshots have another layout. The ledger also has two defects that programs trigger on purpose: a query that panics,
-//! and a state that it cannot decode from its own snapshot.
+//! A *release* is a binary, and a *version* is a set of rules that the cluster has activated. Release 1 supports version 1, and
+//! release 2 adds version 2. In version 2, a transfer costs a fee, accounts can be closed, alarms can be set, and snapshots
+//! have another layout.
+//!
+//! The ledger has two defects that the workload triggers on purpose: a query that panics, and a state that cannot be decoded
+//! from its own snapshot.
 
 use core::time::Duration;
 
@@ -26,6 +29,10 @@ pub const LEDGER_RESOURCE: &str = "ledger";
 const ACCOUNT_COUNT: u64 = 12;
 /// Cost of a transfer from version 2 on.
 const TRANSFER_FEE: u64 = 1;
+/// Result of the commands that return no balance.
+const NO_BALANCE: u64 = 0;
+/// A result that no query can have, so that the checkers report it.
+const IMPOSSIBLE_RESULT: u64 = u64::MAX;
 
 /// The ledger as it is in a release, 1 or 2.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -33,7 +40,7 @@ pub struct Ledger<const RELEASE: u16> {
     balances: SharedMap<String, u64>,
     /// Sum of all deposits.
     deposited: u64,
-    /// Whether the defect is active that makes snapshots undecodable.
+    /// Whether snapshots of this state can be decoded.
     encoding: Encoding,
     /// Sum of all fees, and of the balances of closed accounts.
     fees: u64,
@@ -41,7 +48,7 @@ pub struct Ledger<const RELEASE: u16> {
     /// A value that no result depends on. A fault changes it on one node, so that only the states differ.
     #[serde(rename = "scribble")]
     unobserved_value: u64,
-    /// A cache of `deposited` that belongs to the process. A state that was only loaded has none.
+    /// A copy of `deposited` that is not part of snapshots. It is `None` after `load`, until `restored` rebuilds it.
     #[serde(skip)]
     cached_deposited: Option<u64>,
 }
@@ -72,12 +79,12 @@ pub enum Encoding {
     Repaired,
 }
 
-/// A command. Its result is the balance of the first account that it names, or 0 if it names none.
+/// A command. The result of a deposit or a transfer is the new balance of its first account. Any other result is 0.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
     /// Adds an amount to an account.
     Deposit(String, u64),
-    /// Moves an amount from the first account to the second, if the first one has it.
+    /// Moves an amount from the first account to the second, if the balance of the first covers it.
     Transfer(String, String, u64),
     /// Breaks or repairs the encoding of the state.
     Encode(Encoding),
@@ -94,11 +101,11 @@ pub enum Command {
 pub enum Query {
     /// Returns the balance of an account.
     Balance(String),
-    /// Returns the sum of all deposits. As a watch, it waits until the sum differs from the argument.
+    /// Returns the sum of all deposits. The query waits until the sum differs from the argument (a long poll).
     Deposited(u64),
     /// Panics.
     Poison,
-    /// Returns the deadline of the next alarm in milliseconds, or 0 if there is none. As a watch, it waits until the
+    /// Returns the deadline of the next alarm in milliseconds, or 0 if there is none. The query waits until the
     /// deadline differs from the argument.
     NextAlarm(u64),
 }
@@ -108,7 +115,7 @@ fn random_account(rng: &mut Stream) -> String {
 }
 
 impl Command {
-    /// Draws a command that leaves the encoding alone.
+    /// Draws a command: of eight, one closes an account, three are deposits, and four are transfers.
     pub fn draw(rng: &mut Stream) -> Command {
         match rng.below(8) {
             0 => Command::Close(random_account(rng)),
@@ -139,10 +146,11 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
                 self.cached_deposited, self.deposited
             ));
         }
-        let total_balance = self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees;
+        let balance_sum: u64 = self.balances.iter().map(|(_, balance)| balance).sum();
+        let total_with_fees = balance_sum + self.fees;
         let deposited = self.deposited;
-        if total_balance != deposited {
-            return Err(format!("the ledger holds {total_balance} of {deposited}"));
+        if total_with_fees != deposited {
+            return Err(format!("the ledger holds {total_with_fees} of {deposited}"));
         }
         Ok(())
     }
@@ -151,6 +159,7 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
         self.balances.get(account).copied().unwrap_or_default()
     }
 
+    /// Adds an amount to an account, and returns the new balance.
     fn credit(&mut self, account: String, amount: u64) -> u64 {
         let balance = self.balance(&account) + amount;
         self.balances.insert(account, balance);
@@ -165,12 +174,16 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     type Reply = u64;
 
     fn rules() -> Rules {
+        // A cluster that has run the plain key-value store can be upgraded to the ledger.
         Rules::new("ledger", 1..=RELEASE).formerly(KeyValue::NAME)
     }
 
     /// Returns the lowest version that can apply a command.
     fn needs(command: &Command) -> u16 {
-        if matches!(command, Command::Close(_) | Command::Alarm(_) | Command::Scribble(_)) { 2 } else { 1 }
+        match command {
+            Command::Deposit(..) | Command::Transfer(..) | Command::Encode(_) => 1,
+            Command::Close(_) | Command::Alarm(_) | Command::Scribble(_) => 2,
+        }
     }
 
     fn authorize_command(permissions: &Permissions<'_>, _: &Command) -> Result<(), Denial> {
@@ -190,11 +203,11 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         match command {
             Command::Alarm(delay_ms) => {
                 self.alarms.set(context, Duration::from_millis(delay_ms));
-                0
+                NO_BALANCE
             }
             Command::Scribble(value) => {
                 self.unobserved_value = value;
-                0
+                NO_BALANCE
             }
             Command::Deposit(account, amount) => {
                 self.deposited += amount;
@@ -203,8 +216,10 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             }
             Command::Transfer(from, to, amount) => {
                 let fee = if context.version >= 2 { TRANSFER_FEE } else { 0 };
-                if let Some(remaining_balance) = self.balance(&from).checked_sub(amount + fee) {
-                    self.balances.insert(from.clone(), remaining_balance);
+                let balance = self.balance(&from);
+                let cost = amount + fee;
+                if balance >= cost {
+                    self.balances.insert(from.clone(), balance - cost);
                     self.credit(to, amount);
                     self.fees += fee;
                 }
@@ -212,12 +227,12 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             }
             Command::Encode(encoding) => {
                 self.encoding = self.encoding.max(encoding);
-                0
+                NO_BALANCE
             }
             Command::Close(account) => {
                 assert!(context.version >= 2, "an account is closed under version 1");
                 self.fees += self.balances.remove(&account).unwrap_or_default();
-                0
+                NO_BALANCE
             }
         }
     }
@@ -234,13 +249,13 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         }
     }
 
-    /// Returns a wrong result if the time of the query is before that of the state.
+    /// Answers a query, and checks that its cluster time is not before that of a change that the state already contains.
     fn query_in(&self, context: &QueryContext, query: Query) -> u64 {
-        if context.time < self.alarms.last_activity_time { u64::MAX } else { self.query(query) }
+        if context.time < self.alarms.last_activity_time { IMPOSSIBLE_RESULT } else { self.query(query) }
     }
 
     fn is_long_query(query: &Query) -> bool {
-        // An arbitrary third of the accounts exercises long queries.
+        // The accounts 0, 1, 10 and 11 exercise the path for long queries. The choice is arbitrary.
         matches!(query, Query::Balance(account) if account.ends_with(['0', '1']))
     }
 
@@ -253,12 +268,18 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn waits(&self, query: &Query) -> bool {
-        matches!(query, Query::Deposited(seen_value) | Query::NextAlarm(seen_value) if *seen_value == self.query(query.clone()))
+        match query {
+            Query::Deposited(last_seen) | Query::NextAlarm(last_seen) => {
+                self.query(query.clone()) == *last_seen
+            }
+            Query::Balance(_) | Query::Poison => false,
+        }
     }
 
     fn restored(&mut self, previous: &mut Self) {
-        // The cache is rebuilt only if `previous` has one. The audit then fails if `previous` is a merely loaded state.
-        self.cached_deposited = previous.cached_deposited.is_some().then_some(self.deposited);
+        // `previous` must be the state that was in use, which has a cache. If it has none, the next audit fails.
+        let was_previous_in_use = previous.cached_deposited.is_some();
+        self.cached_deposited = was_previous_in_use.then_some(self.deposited);
     }
 
     fn save(&self, version: u16) -> Vec<u8> {
@@ -288,7 +309,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             Encoding::Garbled if ledger.deposited.is_multiple_of(2) => {
                 Err(RestoreError("it is garbled".to_owned()))
             }
-            // The others decode, but to another value.
+            // The other half decode, but to a state that differs from the saved one.
             Encoding::Garbled => Ok(Ledger { encoding: Encoding::Sound, ..ledger }),
         }
     }

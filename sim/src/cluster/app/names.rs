@@ -1,17 +1,21 @@
-//! The names of clients, keys and topics that programs use and checkers recognize.
+//! The names of clients, keys and topics that the workloads use and the checkers recognize.
+//!
+//! The *programs* are the tasks of the ordinary workloads, which share one client name. *Tenants* are clients with names of
+//! their own, which test access control.
 
 use rivven_cluster::access::{Access, Grant, Resource};
 use rivven_cluster::kv::SYSTEM_PREFIX;
 
 use super::ledger::LEDGER_RESOURCE;
 
-/// Client name of all programs except the tenants, in a run that restricts them to [`grants_of_programs`].
+/// Client name of the programs, in a run that restricts them to [`grants_of_programs`].
 pub(crate) const PROGRAMS_CLIENT_NAME: &str = "programs";
 
-/// A name that stands for every topic.
+/// Placeholder for the name of a topic in a permission. Tenants have their grants for all topics or for none.
 pub(crate) const ANY_TOPIC: &str = "topic";
 
-/// The keys that tenants use.
+/// The keys that tenants use, under the names `t/a/` and `t/b/`: plain keys, and the system keys in which the library stores
+/// barriers and the positions of consumer groups.
 pub(crate) const TENANT_KEYS: [TenantKey; 7] = [
     TenantKey { key: "t/a/0", resource: Resource::Key, resource_name: "t/a/0" },
     TenantKey { key: "t/a/1", resource: Resource::Key, resource_name: "t/a/1" },
@@ -22,7 +26,7 @@ pub(crate) const TENANT_KEYS: [TenantKey; 7] = [
     TenantKey { key: "rivven/position/t%2Fb%2F/x/0", resource: Resource::Group, resource_name: "t/b/" },
 ];
 
-/// Name of the lock, the election, the semaphore and the service.
+/// Name that the coordination workload uses for each of its recipes: its lock, election, semaphore and service.
 pub(crate) const RECIPE_NAME: &str = "work";
 
 /// Name of the topic that is created first.
@@ -36,12 +40,15 @@ pub(crate) struct TenantKey {
     pub(crate) resource_name: &'static str,
 }
 
-/// Returns the grants that all programs except the tenants need.
+/// Returns the grants that the programs need.
 pub(crate) fn grants_of_programs() -> Vec<Grant> {
+    // The empty prefix matches every name.
     let mut grants = Grant::all(Access::Write, "");
+    // Of the resources that applications define, the programs get only the ledger.
     grants.retain(|grant| grant.resource != Resource::Custom);
     grants.extend([
         Grant::new(Access::Write, Resource::Custom, LEDGER_RESOURCE),
+        // The system key that some transactions write directly.
         Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
         Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
     ]);

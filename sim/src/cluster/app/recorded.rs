@@ -25,19 +25,19 @@ pub(crate) const INJECTED_FAULT_MESSAGE: &str = "an injected fault";
 /// The injected faults of a state machine, where it runs, and what the checkers need to know about its calls.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MachineStatus {
-    /// Whether it fails when it applies the [`poison_command`] command.
+    /// Whether the state machine fails when it applies the [`poison_command`].
     pub(crate) is_poisoned: bool,
-    /// Whether it rejects every snapshot.
+    /// Whether the state machine rejects every snapshot.
     pub(crate) fails_to_restore: bool,
-    /// Whether it runs off the node's task.
+    /// Whether the state machine runs on an executor, so that it does not block the node's task.
     pub(crate) is_offloaded: bool,
     /// Whether calls currently come from the node's task, and not from the executor.
     pub(crate) is_on_task: bool,
     /// Source location of the first call from the node's task while the state machine is offloaded, which is a violation.
     blocking_call_location: Option<&'static Location<'static>>,
-    /// Whether it has restored a snapshot since the checkers last asked.
+    /// Whether the state machine has restored a snapshot since the last [`Recorded::take_restored`].
     has_restored: bool,
-    /// The deadline that it has last told its node.
+    /// The last result of `next_deadline`.
     reported_deadline: Option<Duration>,
 }
 
@@ -46,31 +46,31 @@ pub(crate) fn poison_command() -> Bytes {
     Command::Get { key: Bytes::from_static(b"poison") }.encode()
 }
 
-/// A state machine that removes tickets, and records its calls for the checkers.
+/// A state machine that strips the [`Ticket`] from each command, and records its calls for the checkers.
 pub struct Recorded<M> {
     machine: M,
     /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
     /// Ended sessions that the checkers have not taken yet. It stays empty if recording is off.
     ended_sessions: RefCell<Vec<SessionEnd>>,
-    /// The calls that have changed the state, which the checkers replay to verify a database. `None` if they verify none.
+    /// The calls that have changed the state, which the checkers replay to verify a state on disk. `None` for a state in memory.
     changes: Option<RefCell<Vec<(Context, Change)>>>,
-    /// Number of wrong results for the [`divergence_probe`], or `None` while there is no fault `divergence`.
+    /// How often the state machine has diverged at the [`divergence_probe`]. `None` while the fault `divergence` is inactive.
     divergence_count: Cell<Option<u64>>,
-    /// Whether it behaves like a state machine that does not override optional methods such as `freeze` and `grows`.
+    /// Whether optional methods such as `freeze` and `grows` use the trait's defaults instead of those of `machine`.
     has_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
     /// Checks how the node encodes the state at the log indexes where the nodes compare their states.
-    comparison_checker: Cell<ComparisonChecker>,
+    comparison_checker: RefCell<ComparisonChecker>,
     status: Cell<MachineStatus>,
-    /// Command that is applied in addition to the [`divergence_probe`], instead of a wrong result.
+    /// Command that makes the state diverge at the [`divergence_probe`]. If it is `None`, the probe gets a wrong result instead.
     silent_command: RefCell<Option<Bytes>>,
-    /// The knobs that apply at each log index, if they change during the run.
+    /// The limits of the replicated state at each log index; `None` if they never change during the run.
     limits: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
-/// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
+/// Returns the command at which a state machine diverges during the fault `divergence`. No client depends on its result.
 pub(crate) fn divergence_probe() -> Bytes {
     Command::Get { key: Bytes::from_static(b"divergence") }.encode()
 }
@@ -106,7 +106,10 @@ impl Change {
     /// Replays the call on another state machine.
     pub(crate) fn replay(&self, context: &Context, machine: &mut impl StateMachine) {
         match self {
-            Change::Command(command) => drop(machine.try_apply(context, command)),
+            Change::Command(command) => {
+                // A command is recorded even if it fails, so it may fail here, too.
+                let _ = machine.try_apply(context, command);
+            }
             Change::SessionEnd(session) => machine.session_ended(context, *session),
             Change::VersionRaised => machine.raised(context),
             Change::DeadlineReached => machine.deadline_reached(context),
@@ -118,7 +121,7 @@ impl Change {
 /// The end of a client session, as reported to a state machine.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct SessionEnd {
-    /// ID of the session.
+    /// ID of the session, which is the index of the entry that opened it.
     pub session: LogIndex,
     /// Index of the entry that ended it.
     pub index: LogIndex,
@@ -135,7 +138,7 @@ impl<M> Recorded<M> {
             divergence_count: Cell::new(None),
             has_default_methods: false,
             has_tickets: true,
-            comparison_checker: Cell::default(),
+            comparison_checker: RefCell::default(),
             status: Cell::default(),
             silent_command: RefCell::default(),
             limits: None,
@@ -147,7 +150,7 @@ impl<M> Recorded<M> {
         &self.machine
     }
 
-    /// Copies from `other` the recorded calls that the checkers have not yet taken.
+    /// Copies everything but the state machine from `other`: its settings, its faults, and the calls that it has recorded.
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
         Recorded {
@@ -165,7 +168,7 @@ impl<M> Recorded<M> {
         }
     }
 
-    /// Sets whether it uses the defaults of the optional methods. That never applies to a state on disk.
+    /// Sets whether the optional methods use the trait's defaults. A state on disk always keeps its own methods.
     pub(crate) fn with_default_methods(self, uses_defaults: bool) -> Recorded<M> {
         // Changes are recorded only for a state on disk.
         let is_in_memory = self.changes.is_none();
@@ -182,12 +185,13 @@ impl<M> Recorded<M> {
         Recorded { limits: Some(limits), ..self }
     }
 
-    /// Puts the knobs for an entry into effect until the result is dropped.
+    /// Puts the limits for an entry into effect until the returned guard is dropped.
     fn enter_limits(&self, context: &Context) -> Option<Scope> {
-        self.limits.as_ref().map(|limits| lock(limits).at(context.index).enter())
+        let limits = self.limits.as_ref()?;
+        Some(lock(limits).at(context.index).enter())
     }
 
-    /// Returns a command as its client has created it.
+    /// Returns a command without its ticket, if it has one.
     fn strip_ticket<'a>(&self, command: &'a [u8]) -> &'a [u8] {
         match Ticket::unwrap(command) {
             Some((_, bare_command)) if self.has_tickets => bare_command,
@@ -195,7 +199,7 @@ impl<M> Recorded<M> {
         }
     }
 
-    /// Sets whether it records all changes.
+    /// Sets whether each [`Change`] is recorded, which the checkers need for a state on disk.
     pub(crate) fn recording_changes(self, is_recording: bool) -> Recorded<M> {
         Recorded { changes: is_recording.then(RefCell::default), ..self }
     }
@@ -206,41 +210,41 @@ impl<M> Recorded<M> {
         }
     }
 
-    /// Returns the changes since the last call.
+    /// Removes and returns the recorded changes.
     pub(crate) fn take_changes(&self) -> Vec<(Context, Change)> {
         self.changes.as_ref().map(RefCell::take).unwrap_or_default()
     }
 
-    /// Returns whether it has restored a snapshot that the checkers do not know of yet.
+    /// Returns whether the state machine has restored a snapshot that the checkers do not know of yet.
     pub(crate) fn has_restored(&self) -> bool {
         self.status.get().has_restored
     }
 
-    /// Returns whether it has restored a snapshot since the last call.
+    /// Returns [`has_restored`](Self::has_restored), and resets it.
     pub(crate) fn take_restored(&self) -> bool {
         let has_restored = self.status.get().has_restored;
         self.update(|status| status.has_restored = false);
         has_restored
     }
 
-    /// Changes its faults, or the thread that calls it.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut MachineStatus)) {
+    /// Modifies the [`MachineStatus`].
+    pub(crate) fn update(&self, modify: impl FnOnce(&mut MachineStatus)) {
         let mut status = self.status.get();
-        change(&mut status);
+        modify(&mut status);
         self.status.set(status);
     }
 
-    /// Returns the deadline that it has last told its node.
+    /// Returns the deadline that the state machine has last reported to its node.
     pub(crate) fn reported_deadline(&self) -> Option<Duration> {
         self.status.get().reported_deadline
     }
 
-    /// Returns the place of a call that the node's task has made, although it has an executor.
+    /// Returns the source location of the first call that the node's task has made to an offloaded state machine.
     pub(crate) fn blocking_call_location(&self) -> Option<&'static Location<'static>> {
         self.status.get().blocking_call_location
     }
 
-    /// Records the place of the first call that the node's task makes although the state machine is offloaded.
+    /// Records the caller's source location, if this is the first call from the node's task to an offloaded state machine.
     #[track_caller]
     fn detect_blocking_call(&self) {
         let location = Location::caller();
@@ -253,21 +257,22 @@ impl<M> Recorded<M> {
 
     /// Ends a step of the node. Returns a description if the node has broken a rule of [`ComparisonChecker`].
     pub(crate) fn end_step(&self) -> Option<&'static str> {
-        self.comparison_checker.update(ComparisonChecker::on_mark_passed);
-        self.comparison_checker.get().violation
+        let mut checker = self.comparison_checker.borrow_mut();
+        checker.on_mark_passed();
+        checker.violation
     }
 
-    /// Returns the commands that were applied since the last call.
+    /// Removes and returns the recorded commands.
     pub fn take_executed(&self) -> Vec<Executed> {
         self.executed.as_ref().map(RefCell::take).unwrap_or_default()
     }
 
-    /// Returns the sessions that have ended since the last call.
+    /// Removes and returns the recorded ends of sessions.
     pub fn take_ended_sessions(&self) -> Vec<SessionEnd> {
         self.ended_sessions.take()
     }
 
-    /// Begins to return wrong results for the [`divergence_probe`], or to apply `silent_command` along with that probe.
+    /// Starts the fault `divergence`: each [`divergence_probe`] also applies `silent_command`, or else gets a wrong result.
     pub(crate) fn diverge(&self, silent_command: Option<Bytes>) {
         self.silent_command.replace(silent_command);
         self.divergence_count.set(Some(0));
@@ -279,7 +284,7 @@ impl<M> Recorded<M> {
     }
 }
 
-/// A view of a state machine in which only the required methods are its own.
+/// A read-only view of a state machine that forwards the required methods, and has the defaults of the optional ones.
 struct RequiredMethodsOnly<'a, M>(&'a M);
 
 impl<M: StateMachine> StateMachine for RequiredMethodsOnly<'_, M> {
@@ -301,7 +306,7 @@ impl<M: StateMachine> StateMachine for RequiredMethodsOnly<'_, M> {
 }
 
 impl<M: StateMachine> Recorded<M> {
-    /// Calls an optional method: that of the state machine, or its default.
+    /// Calls an optional method of the state machine, or the trait's default if `has_default_methods` is set.
     fn call_optional_method<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
         if self.has_default_methods { call(&RequiredMethodsOnly(&self.machine)) } else { call(&self.machine) }
     }
@@ -316,8 +321,9 @@ impl<M: StateMachine> Recorded<M> {
         if let Some(stored) = self.machine.stored()
             && let Some(silent_command) = self.silent_command.get_mut()
         {
-            // The database gets its commands without the prefix that separates them from those of the key-value store.
-            let bare_command = silent_command.strip_prefix(&own_command(&[])[..]).unwrap_or(silent_command);
+            // `own_command` adds the prefix that routes a command past the key-value store. The database expects none.
+            let routing_prefix = own_command(&[]);
+            let bare_command = silent_command.strip_prefix(&routing_prefix[..]).unwrap_or(silent_command);
             let has_tampered = stored.tamper(context, bare_command);
             if has_tampered {
                 self.divergence_count.set(Some(divergence_count + 1));
@@ -370,9 +376,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             // Unlike `panic!`, this prints nothing.
             std::panic::resume_unwind(Box::new(INJECTED_FAULT_MESSAGE));
         }
-        let _limits = self.enter_limits(context);
+        let _limits_guard = self.enter_limits(context);
         let bare_command = self.strip_ticket(command);
-        // A command can reach the disk although its commit fails.
+        // Recorded first, because a command can reach the disk even if the database then reports an error.
         self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare_command)));
         let answer = self.machine.try_apply(context, bare_command)?;
         if let Some(executed) = &self.executed {
@@ -399,7 +405,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn deadline_reached(&mut self, context: &Context) {
         self.detect_blocking_call();
         self.record_change(context, || Change::DeadlineReached);
-        let _limits = self.enter_limits(context);
+        let _limits_guard = self.enter_limits(context);
         self.machine.deadline_reached(context);
     }
 
@@ -420,9 +426,10 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
         self.detect_blocking_call();
         self.record_change(context, || Change::SessionEnd(session));
-        let _limits = self.enter_limits(context);
+        let _limits_guard = self.enter_limits(context);
         self.machine.session_ended(context, session);
-        if self.executed.is_some() {
+        let is_recording = self.executed.is_some();
+        if is_recording {
             self.ended_sessions.borrow_mut().push(SessionEnd { session, index: context.index });
         }
     }
@@ -462,14 +469,14 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn snapshot(&self) -> Bytes {
         self.detect_blocking_call();
         let state = self.machine.snapshot();
-        self.comparison_checker.update(|marks| marks.on_encode(state.len()));
+        self.comparison_checker.borrow_mut().on_encode(state.len());
         state
     }
 
     fn is_larger_than(&self, limit_bytes: usize) -> Option<bool> {
         self.detect_blocking_call();
         let is_larger = self.call_optional_method(|machine| machine.is_larger_than(limit_bytes));
-        self.comparison_checker.update(|marks| marks.on_size_query(limit_bytes, is_larger));
+        self.comparison_checker.borrow_mut().on_size_query(limit_bytes, is_larger);
         is_larger
     }
 
@@ -487,6 +494,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.call_optional_method(|machine| machine.decoder())
     }
 
+    /// Installs a decoded snapshot. Returns `false` if the state is unchanged.
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         !self.status.get().fails_to_restore && self.machine.exchange(decoded)
     }

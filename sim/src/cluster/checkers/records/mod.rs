@@ -29,7 +29,7 @@ use rivven_cluster::time::WallSeconds;
 pub use self::restored::Restored;
 use super::retained::RetentionHistory;
 use super::{Rule, Verdict, broken};
-use crate::cluster::app::formats::{decode_records, origin_of};
+use crate::cluster::app::formats::{Origin, decode_records, origin_of};
 use crate::cluster::checkers::Exemption;
 use crate::cluster::observe::questions::questions;
 use crate::kit::quic::clock::WALL_START_SECONDS;
@@ -884,7 +884,7 @@ impl Committed {
             if !is_from_fencing_producer {
                 continue;
             }
-            let Some((producer, number)) = origin_of(&value) else { continue };
+            let Some(Origin { producer, sequence: number }) = origin_of(&value) else { continue };
             let previous = self.last_record_numbers.insert(producer, number);
             if let Some(previous_number) = previous
                 && number < previous_number
