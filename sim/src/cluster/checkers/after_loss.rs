@@ -1,4 +1,4 @@
-//! (Ours) After a recovery or a restore, running clients learn that the log they knew is gone.
+//! (Ours) After a *loss*, which is a forced recovery or a restore from a backup, clients learn that the log they knew is gone.
 //!
 //! Acknowledged commands may be missing. No session may continue, because it could hold a lock that the log does not
 //! contain. No watch may continue either, because its client may have seen changes that were lost.
@@ -7,37 +7,41 @@ use rivven_cluster::id::LogIndex;
 
 use super::{Rule, Verdict, Watched, broken};
 
-/// Remembers where the last loss was.
+/// Checks that no watch and no session continues across the last loss.
 #[derive(Default)]
 pub struct AfterLoss {
-    /// Highest index of any log before the loss. The cluster continues above it.
+    /// Highest index of any log before the last loss, if there was one. All entries since then have higher indexes.
     last_index_before_loss: Option<LogIndex>,
 }
 
 impl AfterLoss {
-    /// Records that the cluster continues above an index.
+    /// Records a loss, before which `last_index` was the highest index of any log.
     pub fn on_recovery(&mut self, last_index: LogIndex) {
         self.last_index_before_loss = Some(last_index);
     }
 
-    /// Checks whether something that a client knew before the loss is still valid at an index.
+    /// Returns whether the last loss lies between two indexes.
     fn spans_loss(&self, old_index: LogIndex, new_index: LogIndex) -> bool {
-        self.last_index_before_loss
-            .is_some_and(|last_index| old_index <= last_index && new_index > last_index)
+        let Some(last_index) = self.last_index_before_loss else { return false };
+        old_index <= last_index && last_index < new_index
     }
 
-    /// Checks an answer to a client that watches keys.
-    pub fn check_watch(&self, watched: &Watched) -> Verdict {
-        let Watched { watch_id, after, changes, .. } = watched;
-        if self.spans_loss(*after, changes.until) {
-            let description =
-                format!("watch {watch_id} goes on from index {after}, before a loss, to {}", changes.until);
+    /// Checks that a response to a watch does not continue from an index before the loss to one after it.
+    pub fn check_watch(&self, response: &Watched) -> Verdict {
+        let Watched { watch_id, after: resume_index, changes, .. } = response;
+        if self.spans_loss(*resume_index, changes.until) {
+            let description = format!(
+                "watch {watch_id} goes on from index {resume_index}, before a loss, to {}",
+                changes.until
+            );
             return broken(Rule::Watches, description);
         }
         Ok(())
     }
 
-    /// Checks a command of a session, which was executed at an index.
+    /// Checks that a command is not executed after the loss in a session from before it.
+    ///
+    /// `session` is the ID of the session, which is the index of the entry that opened it.
     pub fn check_session(&self, session: LogIndex, executed_at: LogIndex) -> Verdict {
         if self.spans_loss(session, executed_at) {
             let description = format!(

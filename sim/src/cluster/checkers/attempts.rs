@@ -1,6 +1,10 @@
 //! (Ours, client) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last attempt.
 //!
-//! A client that does not is still correct, but it overloads a troubled cluster, or gives up its locks too early.
+//! An *attempt* sends a request to one node. A client that ignores the outcomes of its attempts is still correct, but it
+//! overloads a troubled cluster, or releases its locks too early.
+//!
+//! A client that runs in the process of a node takes a *local shortcut*: it first sends each query to that local node, even if
+//! it otherwise uses a remote one.
 
 use core::time::Duration;
 
@@ -13,9 +17,9 @@ use rivven_cluster::time::Instant;
 
 use super::{Rule, Verdict, broken};
 
-/// Time for which a client avoids a node that has failed.
+/// Time for which a client distrusts a node after an attempt on that node has failed or was abandoned.
 const SUSPICION_WINDOW: Duration = Duration::from_secs(5);
-/// Time after a failure in which a client follows no redirect to that node, and sends it no query just because it is local.
+/// Time after a node's failure in which a client neither follows a redirect to that node nor takes the local shortcut to it.
 const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Follows the attempts of a client that has one request at a time.
@@ -26,20 +30,20 @@ pub struct Attempts {
     last_attempt: Option<Attempt>,
     /// Time at which each attempt of the present request was sent.
     sent_at: SortedMap<AttemptId, Instant>,
-    /// Time at which the last answered attempt was sent. A late response can belong to an earlier attempt than the last.
+    /// Send time of the attempt that has got the latest response. That may be an earlier attempt than `last_attempt`.
     answered_attempt_sent_at: Instant,
     /// The redirect that the last attempt got.
     redirect: Option<Redirect>,
     /// Number of redirects in a row that were followed without a backoff.
     redirects_in_a_row: u64,
-    /// Time at which each remote node last failed an attempt.
+    /// Time of the failure, for each remote node whose latest completed attempt has failed.
     remote_failed_at: SortedMap<PeerName, Instant>,
-    /// Time at which an attempt on each node last failed or was abandoned.
+    /// Time at which an attempt on each node last failed or was abandoned. A success does not reset it.
     suspected_at: SortedMap<PeerName, Instant>,
-    /// Whether a remote node has served the last attempt, not counting queries that went to the local node only because it is local.
+    /// Whether a remote node has served the last attempt that was not a local shortcut.
     prefers_remote_node: bool,
-    /// Time at which the local node last failed a query that it got only because it is local.
-    local_query_failed_at: Option<Instant>,
+    /// Time at which the local node last failed to serve a local shortcut.
+    local_shortcut_failed_at: Option<Instant>,
     /// The session that the present request uses or has opened.
     session: Option<LogIndex>,
     /// The lifetime of each session.
@@ -60,7 +64,6 @@ struct Attempt {
     to: PeerName,
     /// Whether the client still waits for the response.
     is_pending: bool,
-    /// Whether it is a query that goes to the own node only because that is local.
     is_local_shortcut: bool,
 }
 
@@ -81,11 +84,11 @@ impl Attempts {
         Attempts { local_node, ..Attempts::default() }
     }
 
-    /// Checks an attempt. `id` has the numbers of the request and of the attempt.
+    /// Checks an attempt that the client sends. `id` is the number of the request and the number of the attempt.
     pub fn on_send(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
         let id = AttemptId::from(id);
         self.abandon(now);
-        let is_recent = |at: Option<&Instant>, window| at.is_some_and(|at| now < *at + window);
+        let is_within = |window, time: Option<&Instant>| time.is_some_and(|time| now < *time + window);
         let is_retry = id.attempt > 1;
         // The target of the redirect that this attempt follows without a backoff.
         let redirect_target = match self.redirect.take() {
@@ -93,35 +96,26 @@ impl Attempts {
             Some(_) | None => None,
         };
         self.redirects_in_a_row = if redirect_target.is_some() { self.redirects_in_a_row + 1 } else { 0 };
-        let is_redirect_trusted = self.last_attempt.as_ref().is_some_and(|last_attempt| {
-            !is_recent(self.suspected_at.get(&last_attempt.to), SUSPICION_WINDOW)
-        });
+        let is_previous_node_trusted = self
+            .last_attempt
+            .as_ref()
+            .is_some_and(|previous| !is_within(SUSPICION_WINDOW, self.suspected_at.get(&previous.to)));
+        let follows_trusted_redirect = redirect_target.as_ref() == Some(to) && is_previous_node_trusted;
         let is_first_query_attempt = id.attempt == 1 && matches!(request, Request::Query { .. });
-        let is_local_shortcut =
-            is_first_query_attempt && self.local_node.as_ref() == Some(to) && self.prefers_remote_node;
+        let is_to_local_node = self.local_node.as_ref() == Some(to);
+        let is_local_shortcut = is_first_query_attempt && is_to_local_node && self.prefers_remote_node;
         self.last_attempt = Some(Attempt { id, to: to.clone(), is_pending: true, is_local_shortcut });
-        self.sent_at.retain(|earlier, _| earlier.request == id.request);
+        self.sent_at.retain(|earlier_id, _| earlier_id.request == id.request);
         self.sent_at.insert(id, now);
-        self.session = None;
-        if let Request::Propose(Proposal::Open { lifetime }) = request {
-            self.requested_lifetime = *lifetime;
-        } else if let Request::Propose(Proposal::Once { ticket, command }) = request {
-            self.session = Some(ticket.session);
-            if command.is_empty() && ticket.number != Numbers::RENEWAL {
-                return broken(
-                    Rule::Clients,
-                    "a renewal queues up with the commands of its session".to_owned(),
-                );
-            }
-        }
+        self.track_session(request)?;
         let description = if self.redirects_in_a_row > 1 {
             "follows one redirect after another without a pause"
-        } else if redirect_target.as_ref() == Some(to)
-            && is_redirect_trusted
-            && is_recent(self.remote_failed_at.get(to), RECENT_FAILURE_WINDOW)
+        } else if follows_trusted_redirect && is_within(RECENT_FAILURE_WINDOW, self.remote_failed_at.get(to))
         {
             "follows a redirect to a node that has just failed"
-        } else if is_local_shortcut && is_recent(self.local_query_failed_at.as_ref(), RECENT_FAILURE_WINDOW) {
+        } else if is_local_shortcut
+            && is_within(RECENT_FAILURE_WINDOW, self.local_shortcut_failed_at.as_ref())
+        {
             "sends another query to the node in its process, which has just failed one"
         } else {
             return Ok(());
@@ -129,7 +123,26 @@ impl Attempts {
         broken(Rule::Clients, format!("a client {description}: {to}"))
     }
 
-    /// Records that the client no longer waits for its last attempt, if that is still open.
+    /// Records the session that a request opens or uses, and checks that a renewal does not wait behind its commands.
+    fn track_session(&mut self, request: &Request) -> Verdict {
+        self.session = None;
+        if let Request::Propose(Proposal::Open { lifetime }) = request {
+            self.requested_lifetime = *lifetime;
+        } else if let Request::Propose(Proposal::Once { ticket, command }) = request {
+            self.session = Some(ticket.session);
+            // Only the sequence number `RENEWAL` bypasses the order of the session's commands.
+            let is_renewal = command.is_empty();
+            if is_renewal && ticket.number != Numbers::RENEWAL {
+                return broken(
+                    Rule::Clients,
+                    "a renewal queues up with the commands of its session".to_owned(),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that the client no longer waits for its last attempt, if that is still pending.
     pub fn abandon(&mut self, now: Instant) {
         if let Some(last_attempt) = &mut self.last_attempt
             && last_attempt.is_pending
@@ -140,7 +153,7 @@ impl Attempts {
         }
     }
 
-    /// Records the outcome of an attempt, before the client handles it.
+    /// Records the outcome of an attempt, before the client handles it. `id` is as in [`Self::on_send`].
     pub fn on_response(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
         let id = AttemptId::from(id);
         if let Some(sent_at) = self.sent_at.get(&id) {
@@ -168,7 +181,7 @@ impl Attempts {
         if !last_attempt.is_local_shortcut {
             self.prefers_remote_node = is_served && !is_local;
         } else if !is_served {
-            self.local_query_failed_at = Some(now);
+            self.local_shortcut_failed_at = Some(now);
         }
     }
 
@@ -177,7 +190,7 @@ impl Attempts {
         &mut self,
         now: Instant,
         result: &Result<Reply, ClientError>,
-        machine: &ClientMachine,
+        client: &ClientMachine,
     ) -> Verdict {
         self.abandon(now);
         if let Ok(Reply::Opened { session }) = result {
@@ -188,16 +201,13 @@ impl Attempts {
             return Ok(());
         }
         let Some(session) = self.session else { return Ok(()) };
-        let lease_end = machine.session(session).and_then(|session_state| session_state.time().until());
+        let Some(session_state) = client.session(session) else { return Ok(()) };
+        // A lease that is known to be lost has no end.
+        let Some(lease_end) = session_state.time().until() else { return Ok(()) };
+        let Some(lifetime) = self.session_lifetimes.get(&session) else { return Ok(()) };
         // A client relies on nine tenths of the lifetime.
-        let expected_lease_end = self
-            .session_lifetimes
-            .get(&session)
-            .map(|lifetime| self.answered_attempt_sent_at + *lifetime / 10 * 9);
-        if let Some(lease_end) = lease_end
-            && let Some(expected_lease_end) = expected_lease_end
-            && lease_end != expected_lease_end
-        {
+        let expected_lease_end = self.answered_attempt_sent_at + *lifetime / 10 * 9;
+        if lease_end != expected_lease_end {
             return broken(
                 Rule::Leases,
                 format!("a client relies on its lease until {lease_end:?}, not {expected_lease_end:?}"),

@@ -1,4 +1,7 @@
-//! (Ours) Checks the calls of all programs, and the elections of a run in liveness mode (a `Trial`).
+//! (Ours) Checks availability: calls succeed and the leader is stable, unless an [`Exemption`] excuses the cluster.
+//!
+//! Most of these checks apply only to a run with a `Trial`, in which a quorum stays healthy (TigerBeetle's liveness mode). The
+//! *programs* are the workloads that make the calls. A *suspension* is a period in which the access policy denies them.
 
 use core::time::Duration;
 
@@ -25,26 +28,25 @@ impl Checkers {
         if !period.contains(&began_at) || !period.contains(&self.now) {
             return;
         }
-        let Some(failure) = report.failure else { return self.count_check(rule) };
-        if report.may_follow_suspension && self.service.was_suspended(began_at) {
-            return self.exempt(Exemption::AccessSuspended);
-        }
-        let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
-        if needs_topic && report.may_follow_suspension && self.service.was_denied_by_slow_node(began_at) {
-            return self.exempt(Exemption::OutdatedPolicy);
-        }
-        let has_lost_session = self.service.ownerless_session_refused_at.is_some_and(|at| began_at <= at);
-        if has_lost_session && report.may_follow_suspension && report.needs == Needs::Quorum {
-            return self.exempt(Exemption::OwnerlessLease);
+        let Some(failure) = &report.failure else {
+            self.count_check(rule);
+            return;
+        };
+        if let Some(exemption) = self.access_exemption(&report, began_at) {
+            self.exempt(exemption);
+            return;
         }
         let removed_nodes: Vec<u64> = self.removed_nodes().collect();
         if report.node.is_some_and(|node| removed_nodes.contains(&node)) {
-            return self.exempt(Exemption::RemovedCaller);
+            self.exempt(Exemption::RemovedCaller);
+            return;
         }
+        // A call cannot rely on a removed node, or on the replicas there.
         self.service.faulty_nodes.extend(removed_nodes);
         self.service.on_placement(self.replayed_log.metadata(), self.now);
         if let Some(exemption) = self.service.exemption(&report.needs, began_at) {
-            return self.exempt(exemption);
+            self.exempt(exemption);
+            return;
         }
         let Service { faulty_nodes, stopped_node, .. } = &self.service;
         let unavailable_nodes: Vec<u64> = faulty_nodes.iter().chain(stopped_node).copied().collect();
@@ -60,30 +62,55 @@ impl Checkers {
                 format!("{:?} of {:?} led by {:?}", partition.in_sync, partition.replicas, partition.leader)
             };
             let partitions: Vec<String> = topic.partitions.iter().map(describe).collect();
-            description += &format!("; topic {id} has {}", partitions.join(", ").replace("NodeId", ""));
+            // Shortens `NodeId(1)` to `(1)`.
+            let placement = partitions.join(", ").replace("NodeId", "");
+            description += &format!("; topic {id} has {placement}");
         }
         self.record_violation(rule, description);
     }
 
-    /// Checks that the leadership of a healthy quorum does not flap.
-    pub(super) fn check_election(&mut self, node: u64) {
-        let active_rule = self.service.active_rule(self.recovery);
-        if active_rule.is_some_and(|(rule, period)| rule == Rule::Availability && period.contains(&self.now))
-        {
-            self.service.election_count += 1;
-            let description =
-                format!("node {node} wins election {} of a healthy quorum", self.service.election_count);
-            let verdict = if self.service.election_count > ELECTIONS_MAX {
-                broken(Rule::Leadership, description)
-            } else {
-                Ok(())
-            };
-            self.record_check(Rule::Leadership, verdict);
+    /// Returns the exemption for a failed call, if a suspension of the programs' access can explain the failure.
+    fn access_exemption(&self, report: &CallReport, began_at: Duration) -> Option<Exemption> {
+        if !report.may_follow_suspension {
+            return None;
+        }
+        let needs_topic = !matches!(report.needs, Needs::Quorum | Needs::Node(_));
+        let has_lost_session =
+            self.service.ownerless_session_refused_at.is_some_and(|refused_at| began_at <= refused_at);
+        if self.service.was_suspended(began_at) {
+            Some(Exemption::AccessSuspended)
+        } else if needs_topic && self.service.was_denied_by_slow_node(began_at) {
+            Some(Exemption::OutdatedPolicy)
+        } else if has_lost_session && report.needs == Needs::Quorum {
+            Some(Exemption::OwnerlessLease)
+        } else {
+            None
         }
     }
 
-    /// Records that the Raft leader has halted. A faulty node may have worked until now, for example in space that its
-    /// disk had reserved.
+    /// Counts an election that `node` has won, and checks that the leadership of a healthy quorum does not flap.
+    pub(super) fn check_election(&mut self, node: u64) {
+        let Some((rule, period)) = self.service.active_rule(self.recovery) else { return };
+        if rule != Rule::Availability || !period.contains(&self.now) {
+            return;
+        }
+        self.service.election_count += 1;
+        let election_count = self.service.election_count;
+        let verdict = if election_count > ELECTIONS_MAX {
+            broken(
+                Rule::Leadership,
+                format!("node {node} wins election {election_count} of a healthy quorum"),
+            )
+        } else {
+            Ok(())
+        };
+        self.record_check(Rule::Leadership, verdict);
+    }
+
+    /// Records that the Raft leader has halted.
+    ///
+    /// A node with a lasting fault may keep working for a while, for example in space that it had reserved on a full disk. Its
+    /// first halt then disturbs the cluster anew, which gets time to recover.
     pub(super) fn on_leader_halt(&mut self, node: u64) {
         let is_first_faulty_halt = self.service.record_faulty_halt(node, self.now);
         if is_first_faulty_halt {
@@ -91,17 +118,23 @@ impl Checkers {
         }
     }
 
-    /// Records that the programs are about to lose their access, or that they have it again.
-    pub fn on_suspension(&mut self, is_start: bool) {
-        self.service.on_suspension(is_start, self.now);
+    /// Records that the programs are about to lose their access.
+    pub fn on_suspension_start(&mut self) {
+        self.service.on_suspension_start();
+    }
+
+    /// Records that the programs have their access again.
+    pub fn on_suspension_end(&mut self) {
+        self.service.on_suspension_end(self.now);
     }
 
     /// Records that the operator has finished all procedures.
     pub fn on_operator_done(&mut self) {
-        self.service.on_operator_stop(None, self.replayed_log.metadata(), self.now);
+        let stopped_node = None;
+        self.service.on_operator_stop(stopped_node, self.replayed_log.metadata(), self.now);
     }
 
-    /// Records that the cluster is disturbed until a time in milliseconds, and has to recover from then on.
+    /// Records that the cluster is disturbed until `until_ms`. Its time to recover begins only then.
     pub(crate) fn extend_recovery(&mut self, cause: Exemption, until_ms: u64) {
         if until_ms > self.recovery.since {
             self.recovery.since = until_ms;
@@ -109,24 +142,27 @@ impl Checkers {
         }
     }
 
-    /// Records that the cluster has not formed before its lasting faults, so that it has no quorum.
+    /// Records that the cluster has not formed before the lasting faults began. It has no quorum, so calls may fail.
     pub fn on_bootstrap_failure(&mut self) {
         self.service.trial = None;
         self.exempt(Exemption::FounderMissing);
     }
 
-    /// Returns the initial members whose disk was damaged before the cluster had formed, once the bootstrap is overdue.
-    /// Their error message advises to empty the data directory.
+    /// Returns the initial members that block an overdue bootstrap, because their disks were damaged before the cluster formed.
+    ///
+    /// An operator has to empty their data directories. If there are any, the cluster gets more time to recover.
     pub fn stuck_initial_members(&mut self, shape: &Shape, now_ms: u64) -> Vec<u64> {
-        // The write that forms a cluster can fail, and the only disk that has it can be damaged.
+        // The write that forms a cluster can fail, and the only disk that has it can be damaged. So a cluster exists only if
+        // it has had a leader, or if a disk still shows it.
         let has_had_leader = self.latest_leader != Leadership::default();
-        let cluster_exists = has_had_leader || (1..=shape.initial_members()).any(|node| self.is_member(node));
+        let initial_members = || 1..=shape.initial_members();
+        let cluster_exists = has_had_leader || initial_members().any(|node| self.is_member(node));
         let is_overdue = now_ms >= shape.faults_until + BOOTSTRAP_TIMEOUT_MS;
         if !is_overdue || cluster_exists {
             return Vec::new();
         }
         let stuck_members: Vec<u64> =
-            (1..=shape.initial_members()).filter(|node| self.quarantined_nodes.contains(node)).collect();
+            initial_members().filter(|node| self.quarantined_nodes.contains(node)).collect();
         if !stuck_members.is_empty() {
             self.extend_recovery(Exemption::FounderMissing, now_ms);
         }
@@ -137,8 +173,10 @@ impl Checkers {
     pub(super) fn check_liveness(&mut self, shape: &Shape, history: &History) {
         self.count_all(Rule::Liveness, to_u64(required_calls(shape, history).count()));
         self.record_verdict(Liveness::check(shape, history));
-        for _ in required_calls(shape, history).filter(|operation| lacks_session(operation)) {
-            self.exempt(Exemption::SessionsFull);
+        for call in required_calls(shape, history) {
+            if lacks_session(call) {
+                self.exempt(Exemption::SessionsFull);
+            }
         }
     }
 }

@@ -1,4 +1,7 @@
 //! (Ours) Passes the committed log and the results of calls to the [model](super::model), and records its verdicts.
+//!
+//! A [`Claim`] is a predicate that some state of the model must satisfy to explain the result of a call. A *branch* is the part
+//! of the log between two forced recoveries or restores.
 
 use std::sync::Arc;
 
@@ -8,35 +11,39 @@ use super::model::{Claim, Replayed, State, Topics, When};
 use super::{Checkers, Exemption, Restored, Rule};
 
 impl Checkers {
-    /// Records what the result of a call says about the cluster.
+    /// Records a claim, which is checked when the current branch ends.
     pub(crate) fn on_claim(&mut self, claim: Claim) {
-        // There is no state before the first entry.
-        let has_state = match claim.when {
+        // The model has no state until the first entry, which follows the position `BIRTH`.
+        let is_checkable = match claim.when {
             When::At(index) => index > BIRTH.index,
             When::Since(_) | When::InBranchOf(_) => self.last_index > BIRTH.index,
+            // A claim that no state may satisfy needs none.
             When::Never => true,
         };
-        if !has_state {
+        if !is_checkable {
             self.exempt(Exemption::UncheckedRead);
         } else if let Some(model) = &mut self.model {
             model.record_claim(claim, self.last_index);
         }
     }
 
-    /// Claims that a backup has the topics of its last index, except those that were deleted while it ran.
+    /// Claims that a restored backup has the topics that existed at its last index. It may lack those that were deleted since.
     pub(super) fn claim_backup(&mut self, restored: &Restored) {
         let backup_topics = Topics::of(&restored.metadata);
         let description = format!("a backup has {backup_topics:?}");
         let Some(current_topics) = self.replayed_log.metadata().map(Topics::of) else { return };
         let holds = Arc::new(move |state: &State| {
             let undeleted_ids = state.topics.ids().filter(|id| current_topics.get(*id).is_some());
-            let mut ids = backup_topics.ids().chain(undeleted_ids);
-            Some(ids.all(|id| backup_topics.get(id) == state.topics.get(id)))
+            let mut compared_ids = backup_topics.ids().chain(undeleted_ids);
+            let are_topics_equal = compared_ids.all(|id| backup_topics.get(id) == state.topics.get(id));
+            // Every state has topics, so the claim is never undecidable (`None`).
+            Some(are_topics_equal)
         });
-        self.on_claim(Claim { when: When::At(restored.last), description, holds });
+        let backup_index = restored.last;
+        self.on_claim(Claim { when: When::At(backup_index), description, holds });
     }
 
-    /// Lets the model read an entry that the other checkers have applied.
+    /// Applies a committed entry to the model. Call it after `replayed_log` has applied the entry.
     pub(super) fn advance_model(&mut self, entry: Entry) {
         let Some(model) = &mut self.model else { return };
         let replayed = Replayed {
@@ -55,6 +62,7 @@ impl Checkers {
         for verdict in model.check(&self.applied_commands) {
             match verdict {
                 Some(verdict) => self.record_check(Rule::Model, verdict),
+                // The claim depends on a state that the model lacks.
                 None => self.exempt(Exemption::IncompleteLog),
             }
         }

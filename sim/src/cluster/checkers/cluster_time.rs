@@ -1,10 +1,11 @@
 //! (Ours, session) Cluster time never gains on real time, and loses only the time without a leader.
 //!
-//! A lease counts from the cluster time of the entry that grants it. If a later entry is further ahead of that one than real
-//! time is, a session can expire while its client still relies on it. This checker finds such an entry when it is committed,
-//! whether or not a session expires.
+//! *Cluster time* is the clock that leaders write into log entries. *Real time* is the simulator's clock. A lease counts from the
+//! cluster time of the entry that grants it. If cluster time then advances faster than real time, a session can expire while its
+//! client still relies on it. This checker detects that when an entry is committed, whether or not a session expires.
 //!
-//! A deadline must also be punctual. While one is pending, not even a restart of all nodes may lose more than some seconds.
+//! Cluster time must not be too slow, either. While a deadline is pending, not even a restart of all nodes may lose more than
+//! a few seconds.
 
 use core::time::Duration;
 
@@ -25,20 +26,28 @@ const HARMLESS_HEARTBEAT_GAP: Duration = Duration::from_millis(90);
 
 /// Lifetime of a session that outlasts every run.
 pub const LONG_SESSION_LIFETIME: Duration = Duration::from_secs(3000);
-/// Most of a leader's idle time that cluster time may lose while a deadline is pending: five seconds, plus a margin for the time in
-/// which a leader has no quorum.
+/// Upper bound of the idle time of a leader that cluster time may lose while a deadline is pending: five seconds, plus a margin
+/// for the time in which a leader has no quorum.
 const LOST_TIME_MAX: Duration = Duration::from_secs(7);
 /// Longest time between two steps of a leader that is not paused.
 const STEP_GAP_MAX: Duration = Duration::from_millis(200);
 
-/// A log index and a time. Each field of this type says whether that is cluster time or simulated time.
+/// A committed entry that has a cluster time.
 #[derive(Clone, Copy, Default)]
-struct EntryTime {
+struct TimedEntry {
     index: LogIndex,
-    time: Duration,
+    cluster_time: Duration,
 }
 
-/// A period of simulated time in which a leader has run, and its log has stayed at `last_index`.
+/// An entry that a follower has written.
+#[derive(Clone, Copy)]
+struct WrittenEntry {
+    index: LogIndex,
+    /// Real time of the write.
+    written_at: Duration,
+}
+
+/// A period of real time in which a leader has run, and its log has stayed at `last_index`.
 #[derive(Clone, Copy, Default)]
 struct LeaderIdlePeriod {
     term: Term,
@@ -53,25 +62,23 @@ impl LeaderIdlePeriod {
     }
 }
 
-/// The time in which a follower has had a leader, but no new entry.
+/// A period of real time in which a follower has had a leader, but no new entry.
 #[derive(Clone, Copy, Default)]
 struct FollowerIdlePeriod {
-    /// Index of the follower's last entry, and the simulated time at which it wrote that entry. `None` if the entry has no cluster
-    /// time, or if later entries have arrived.
-    since: Option<EntryTime>,
-    /// Arrival of the heartbeat that it has not answered yet.
+    /// The follower's last entry, whose write begins the period. `None` if it has no cluster time, or if later entries have
+    /// arrived.
+    last_entry: Option<WrittenEntry>,
+    /// Arrival of the heartbeat that the follower has not answered yet.
     unanswered_heartbeat_at: Option<Duration>,
-    /// Arrival of the last heartbeat that it has answered.
+    /// Arrival of the last heartbeat that the follower has answered.
     last_answered_heartbeat_at: Duration,
-    /// Simulated time until which it has certainly had a leader: the arrival of the last heartbeat that the next one has followed
-    /// in time.
+    /// End of the period: the arrival of the last heartbeat after which another one came before the follower could time out.
     until: Duration,
-    /// Index of its last snapshot.
+    /// Index of the follower's last snapshot.
     snapshot_index: LogIndex,
 }
 
-/// The time that a new leader must add to the cluster time of the entry at `after_index`. For so long after that entry, the node
-/// was an idle follower of a live leader.
+/// The time for which a new leader was an idle follower after the entry at `after_index`. It must add this to the cluster time.
 struct OwedTime {
     after_index: LogIndex,
     duration: Duration,
@@ -81,30 +88,31 @@ struct OwedTime {
 #[derive(Clone, Copy)]
 struct EntryLag {
     index: LogIndex,
+    /// Real time at which the entry was appended.
+    appended_at: Duration,
     lag: Duration,
 }
 
-/// Remembers when the leaders appended their entries.
+/// Compares the cluster time of the committed entries with the real time at which their leaders appended them.
 #[derive(Default)]
 pub struct ClusterTime {
-    /// Like [`HARMLESS_HEARTBEAT_GAP`], but for the election timeout of this cluster.
-    heartbeat_gap_max: Duration,
-    /// Simulated time at which the log of the leader of a term first reached an index.
-    appended_at: SortedMap<(Term, LogIndex), Duration>,
-    /// Cluster time after the last committed entry.
-    time: Duration,
+    /// Half of the shortest election timeout. If heartbeats are at most this far apart, no follower suspects its leader.
+    half_election_timeout: Duration,
+    /// Real time at which the log of the leader of a term first reached an index.
+    append_times: SortedMap<(Term, LogIndex), Duration>,
+    /// Highest cluster time of any committed entry.
+    cluster_time: Duration,
     /// The entry whose cluster time is furthest behind real time.
     most_lagging: Option<EntryLag>,
+    /// The current idle period of each node.
     follower_idle_periods: SortedMap<u64, FollowerIdlePeriod>,
     /// Time that the leader of each term must add to the cluster time of its last entry before the election.
     owed_time_by_term: SortedMap<Term, OwedTime>,
-    /// Index and cluster time of the last committed entry that has a cluster time.
-    last_timed_entry: EntryTime,
-    /// Simulated time at which `last_timed_entry` was appended.
+    /// The last committed entry that has a cluster time.
+    last_timed_entry: TimedEntry,
+    /// Real time at which `last_timed_entry` was appended, or the last such entry whose append was observed.
     last_timed_entry_appended_at: Duration,
-    /// Simulated time at which the `most_lagging` entry was appended.
-    most_lagging_appended_at: Duration,
-    /// Start of the period of simulated time that the last verdict covers. A clock fault in it excuses a violation.
+    /// Start of the period of real time that the last verdict covers. A clock fault in that period excuses a violation.
     pub(super) measured_since: Duration,
     /// Whether a session that outlasts the run is open, so that a deadline is always pending.
     has_long_session: bool,
@@ -116,18 +124,18 @@ pub struct ClusterTime {
 
 impl ClusterTime {
     /// Creates the checker for nodes with this shortest election timeout.
-    pub fn new(election_min: Duration) -> ClusterTime {
-        ClusterTime { heartbeat_gap_max: election_min / 2, ..ClusterTime::default() }
+    pub fn new(election_timeout_min: Duration) -> ClusterTime {
+        ClusterTime { half_election_timeout: election_timeout_min / 2, ..ClusterTime::default() }
     }
 
     /// Returns a checker for the same nodes that has seen nothing.
     pub fn cleared(&self) -> ClusterTime {
-        ClusterTime { heartbeat_gap_max: self.heartbeat_gap_max, ..ClusterTime::default() }
+        ClusterTime { half_election_timeout: self.half_election_timeout, ..ClusterTime::default() }
     }
 
     /// Records the last index of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, last_index: LogIndex, now: Duration) {
-        self.appended_at.entry((term, last_index)).or_insert(now);
+        self.append_times.entry((term, last_index)).or_insert(now);
         let previous = self.leader_idle;
         let is_still_idle = previous.term == term
             && previous.last_index == last_index
@@ -150,7 +158,7 @@ impl ClusterTime {
         if let Body::Heartbeat { .. } = message.body {
             idle.unanswered_heartbeat_at.get_or_insert(now);
         } else if matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty()) {
-            idle.since = None;
+            idle.last_entry = None;
         }
     }
 
@@ -160,12 +168,12 @@ impl ClusterTime {
         let idle = self.follower_idle_periods.entry(node).or_default();
         match output {
             Output::Write(batch) if !batch.entries.is_empty() => {
-                idle.since = None;
+                idle.last_entry = None;
                 if let Some(last_entry) = batch.entries.last()
                     && let Some(command) = last_entry.command()
                     && time_in(command).is_some()
                 {
-                    idle.since = Some(EntryTime { index: last_entry.at.index, time: now });
+                    idle.last_entry = Some(WrittenEntry { index: last_entry.at.index, written_at: now });
                 }
             }
             Output::SaveSnapshot(snapshot) => idle.snapshot_index = snapshot.at.index,
@@ -176,19 +184,20 @@ impl ClusterTime {
                 let Some(heartbeat_at) = idle.unanswered_heartbeat_at.take() else { return };
                 let previous_heartbeat_at =
                     core::mem::replace(&mut idle.last_answered_heartbeat_at, heartbeat_at);
-                let gap_max = self.heartbeat_gap_max.max(HARMLESS_HEARTBEAT_GAP);
+                let gap_max = self.half_election_timeout.max(HARMLESS_HEARTBEAT_GAP);
                 let has_kept_leader = heartbeat_at <= previous_heartbeat_at + gap_max;
                 if has_kept_leader {
                     idle.until = previous_heartbeat_at;
                 }
             }
+            // The node has won an election.
             Output::Event(Event::Standing(soft_state)) if soft_state.role == Role::Leader => {
-                if let Some(since) = idle.since.take()
-                    && since.index > idle.snapshot_index
+                if let Some(last_entry) = idle.last_entry.take()
+                    && last_entry.index > idle.snapshot_index
                 {
-                    let duration = idle.until.saturating_sub(since.time);
+                    let duration = idle.until.saturating_sub(last_entry.written_at);
                     self.owed_time_by_term
-                        .insert(soft_state.term, OwedTime { after_index: since.index, duration });
+                        .insert(soft_state.term, OwedTime { after_index: last_entry.index, duration });
                 } else {
                     self.owed_time_by_term.remove(&soft_state.term);
                 }
@@ -199,28 +208,28 @@ impl ClusterTime {
 
     /// Forgets the terms after `term`. A sole voter leads before its vote is durable, so it may use those terms again.
     pub fn forget_terms_after(&mut self, term: Term) {
-        self.appended_at.retain(|(entry_term, _), _| *entry_term <= term);
+        self.append_times.retain(|(entry_term, _), _| *entry_term <= term);
     }
 
     /// Checks the next committed entry, before which the cluster has this feature level.
     pub fn on_commit(&mut self, at: Position, content: Option<&Content>, feature_level: u16) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
-        let Some(time) = time_in(entry) else { return Ok(()) };
-        let entry_time = time.elapsed();
-        self.time = self.time.max(entry_time);
-        let previous_entry =
-            core::mem::replace(&mut self.last_timed_entry, EntryTime { index: at.index, time: entry_time });
+        let Some(entry_time) = time_in(entry).map(|time| time.elapsed()) else { return Ok(()) };
+        self.cluster_time = self.cluster_time.max(entry_time);
+        let previous_entry = self.last_timed_entry;
+        self.last_timed_entry = TimedEntry { index: at.index, cluster_time: entry_time };
         let appended_at = self.append_time(at);
         self.measured_since = self.last_timed_entry_appended_at;
-        self.last_timed_entry_appended_at = appended_at.unwrap_or(self.last_timed_entry_appended_at);
+        if let Some(appended_at) = appended_at {
+            self.last_timed_entry_appended_at = appended_at;
+        }
 
         // While a deadline is pending, cluster time advances by about the time in which the leader was idle.
         let leader_idle = core::mem::take(&mut self.longest_leader_idle);
         let was_idle_in_between = (previous_entry.index..at.index).contains(&leader_idle.last_index);
-        if self.has_long_session
-            && was_idle_in_between
-            && entry_time + LOST_TIME_MAX < previous_entry.time + leader_idle.duration()
-        {
+        let has_lost_idle_time =
+            entry_time + LOST_TIME_MAX < previous_entry.cluster_time + leader_idle.duration();
+        if self.has_long_session && was_idle_in_between && has_lost_idle_time {
             let description = format!(
                 "cluster time has lost the {:?} in which a leader was idle at index {}",
                 leader_idle.duration(),
@@ -228,14 +237,15 @@ impl ClusterTime {
             );
             return broken(Rule::Leases, description);
         }
-        if feature_level >= LEASES && lifetime_in(entry) == Some(LONG_SESSION_LIFETIME) {
+        let do_sessions_expire = feature_level >= LEASES;
+        if do_sessions_expire && lifetime_in(entry) == Some(LONG_SESSION_LIFETIME) {
             self.has_long_session = true;
         }
 
         // The first entry with a cluster time in a term includes the time that its leader owes.
         if let Some(owed) = self.owed_time_by_term.remove(&at.term)
             && owed.after_index == previous_entry.index
-            && entry_time + ROUNDING_TOLERANCE < previous_entry.time + owed.duration
+            && entry_time + ROUNDING_TOLERANCE < previous_entry.cluster_time + owed.duration
         {
             let description = format!(
                 "the leader of term {} drops {:?} of cluster time in which there was a leader",
@@ -245,36 +255,37 @@ impl ClusterTime {
         }
 
         let Some(appended_at) = appended_at else { return Ok(()) };
-        self.check_no_gain(EntryLag { index: at.index, lag: appended_at.saturating_sub(self.time) })
+        let lag = appended_at.saturating_sub(self.cluster_time);
+        self.check_no_gain(EntryLag { index: at.index, appended_at, lag })
     }
 
-    /// Returns the simulated time at which the leader appended an entry, if that was observed.
+    /// Returns the real time at which the leader appended an entry, if that was observed.
     fn append_time(&self, at: Position) -> Option<Duration> {
-        let ((term, _), appended_at) = self.appended_at.range((at.term, at.index)..).next()?;
+        // One step can append several entries, and only its last index is recorded.
+        let ((term, _), appended_at) = self.append_times.range((at.term, at.index)..).next()?;
         (*term == at.term).then_some(*appended_at)
     }
 
     /// Checks that the entry that was just committed lags behind real time at least as much as any earlier entry.
     fn check_no_gain(&mut self, entry: EntryLag) -> Verdict {
-        match self.most_lagging {
-            Some(earlier) if entry.lag + ROUNDING_TOLERANCE < earlier.lag => {
-                let description = format!(
-                    "from index {} to {}, cluster time has gained {:?} on real time",
-                    earlier.index,
-                    entry.index,
-                    earlier.lag - entry.lag
-                );
-                self.measured_since = self.most_lagging_appended_at;
-                // If a wrong clock excuses this gain, the later entries count from here.
-                self.most_lagging = Some(entry);
-                self.most_lagging_appended_at = self.last_timed_entry_appended_at;
-                return broken(Rule::Leases, description);
-            }
-            Some(earlier) if entry.lag <= earlier.lag => {}
-            Some(_) | None => {
-                self.most_lagging = Some(entry);
-                self.most_lagging_appended_at = self.last_timed_entry_appended_at;
-            }
+        let Some(earlier) = self.most_lagging else {
+            self.most_lagging = Some(entry);
+            return Ok(());
+        };
+        if entry.lag + ROUNDING_TOLERANCE < earlier.lag {
+            let description = format!(
+                "from index {} to {}, cluster time has gained {:?} on real time",
+                earlier.index,
+                entry.index,
+                earlier.lag - entry.lag
+            );
+            self.measured_since = earlier.appended_at;
+            // A clock fault may excuse this gain. Later entries are then compared with this one.
+            self.most_lagging = Some(entry);
+            return broken(Rule::Leases, description);
+        }
+        if entry.lag > earlier.lag {
+            self.most_lagging = Some(entry);
         }
         Ok(())
     }

@@ -19,35 +19,45 @@ use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
 /// Remembers the committed log.
 #[derive(Default)]
 pub struct Committed {
-    /// Membership from each index on, beginning with that of the initial members.
-    members: SortedMap<LogIndex, Membership>,
-    /// Committed log prefix at each index, with the term of the first node that was seen to commit it. The entry was committed
-    /// in that term or an earlier one.
-    log: SortedMap<LogIndex, (Prefix, Term)>,
+    /// Membership from each index on. The first is that of the initial members, at the position `BIRTH` before the first entry.
+    memberships: SortedMap<LogIndex, Membership>,
+    log: SortedMap<LogIndex, CommittedEntry>,
     /// Index up to which the commits of each node were checked.
     last_checked_index: SortedMap<u64, LogIndex>,
-    /// Learners that were demoted from voters. The value is whether the learner was suspended since.
-    demoted_learners: SortedMap<NodeId, bool>,
+    /// Learners that were demoted from voters.
+    demoted_learners: SortedMap<NodeId, Demotion>,
     /// Entries that were committed since the last call of [`Committed::take_new_commits`].
     new_commits: Vec<Position>,
+}
+
+struct CommittedEntry {
+    /// The entry's term, and the hash of the log up to it.
+    prefix: Prefix,
+    /// Term of the first node that was seen to commit the entry. It was committed in this term or an earlier one.
+    committed_by_term: Term,
+}
+
+struct Demotion {
+    /// Whether the learner was suspended from the membership after its demotion.
+    was_suspended: bool,
 }
 
 impl Committed {
     /// Creates the checker of a cluster with this number of initial members, in which nothing is committed.
     pub fn new(initial_member_count: u64) -> Committed {
         let initial_voters = (1..=initial_member_count).filter_map(NodeId::new);
-        let members = SortedMap::from([(BIRTH.index, Membership::of_voters(initial_voters))]);
-        Committed { members, ..Committed::default() }
+        let memberships = SortedMap::from([(BIRTH.index, Membership::of_voters(initial_voters))]);
+        Committed { memberships, ..Committed::default() }
     }
 
-    /// Records that the cluster continues with one node, whose disk holds this state.
+    /// Records a forced recovery: the cluster continues with one node, whose disk holds this state.
     pub fn on_recovery(&mut self, durable: &Durable) {
         let membership = durable.snapshot.as_ref().map(|snapshot| snapshot.membership.clone());
-        let members = SortedMap::from([(BIRTH.index, membership.unwrap_or_default())]);
-        *self = Committed { members, ..Committed::default() };
+        let memberships = SortedMap::from([(BIRTH.index, membership.unwrap_or_default())]);
+        *self = Committed { memberships, ..Committed::default() };
     }
 
-    /// Returns the last index up to which a log, given by its prefixes, equals the committed log.
+    /// Returns the last index up to which a log, given by its prefixes, equals the committed log, or 0 if there is none.
     pub fn common_prefix_end(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
         let last_common = log.iter().rfind(|(index, prefix)| self.prefix(*index) == Some(*prefix));
         last_common.map(|(index, _)| *index).unwrap_or_default()
@@ -65,26 +75,30 @@ impl Committed {
 
     /// Returns the membership after the last committed change.
     pub fn members(&self) -> &Membership {
-        self.members.last_key_value().map(|(_, members)| members).expect("there are founders")
+        let (_, members) = self.memberships.last_key_value().expect("there are founders");
+        members
     }
 
     /// Returns the membership after the entry at an index.
     pub(super) fn members_at(&self, index: LogIndex) -> &Membership {
-        self.members.range(..=index).next_back().map(|(_, members)| members).expect("there are founders")
+        let (_, members) = self.memberships.range(..=index).next_back().expect("there are founders");
+        members
     }
 
     /// Returns the index of the change that has removed a node.
     pub fn removal_of(&self, node: NodeId) -> Option<LogIndex> {
-        self.members.iter().find(|(_, members)| members.removed().contains(&node)).map(|(index, _)| *index)
+        self.memberships
+            .iter()
+            .find(|(_, members)| members.removed().contains(&node))
+            .map(|(index, _)| *index)
     }
 
     /// Checks whether a node was demoted from voter to learner and not promoted since, in a cluster at this feature level.
     pub fn is_demoted(&self, node: NodeId, feature_level: u16) -> bool {
         /// Lowest feature level at which a demotion outlasts a suspension.
         const ROLE_KEEPING_LEVEL: u16 = 6;
-        self.demoted_learners
-            .get(&node)
-            .is_some_and(|was_suspended| !was_suspended || feature_level >= ROLE_KEEPING_LEVEL)
+        let Some(demotion) = self.demoted_learners.get(&node) else { return false };
+        !demotion.was_suspended || feature_level >= ROLE_KEEPING_LEVEL
     }
 
     /// Checks the entries that `node` has committed. `commit_index` is its commit index, limited to the entries on its own
@@ -103,9 +117,9 @@ impl Committed {
         while index <= commit_index {
             let Some(prefix) = logs.prefix(node, index) else { break };
             self.last_checked_index.insert(node, index);
-            match self.log.get(&index) {
-                Some((committed_prefix, _)) if *committed_prefix == prefix => {}
-                Some((committed_prefix, _)) => {
+            match self.prefix(index) {
+                Some(committed_prefix) if committed_prefix == prefix => {}
+                Some(committed_prefix) => {
                     let description = format!(
                         "index {index} was committed in term {}, node {node} commits another log of term {}",
                         committed_prefix.term, prefix.term
@@ -113,9 +127,9 @@ impl Committed {
                     return broken(Rule::Committed, description);
                 }
                 None => {
-                    self.log.insert(index, (prefix, term));
-                    // The position `BIRTH` counts as committed once all initial members agree to bootstrap, before any has it on disk.
+                    self.log.insert(index, CommittedEntry { prefix, committed_by_term: term });
                     let at = Position { index, term: prefix.term };
+                    // `BIRTH` counts as committed once all initial members agree to bootstrap, before any has it on disk.
                     if index > BIRTH.index && !self.is_durable_on_quorum(at, logs, disks) {
                         let description = format!(
                             "node {node} commits index {index} of term {}, which is not durable on a majority of {:?}",
@@ -124,7 +138,7 @@ impl Committed {
                         );
                         return broken(Rule::Committed, description);
                     }
-                    self.apply_change(at, logs);
+                    self.apply_membership_change(at, logs);
                     self.new_commits.push(at);
                 }
             }
@@ -137,27 +151,32 @@ impl Committed {
     fn is_durable_on_quorum(&self, at: Position, logs: &LogMatching, disks: &DurablePromise) -> bool {
         // A membership change needs a quorum of the membership before it. Any other entry may also be committed by the membership
         // before that one, until the leader has applied the last change.
-        let membership_count = if logs.change(at).is_some() { 1 } else { 2 };
-        self.members.range(..at.index).rev().take(membership_count).any(|(_, members)| {
-            let has_entry = |node: &NodeId| disks.has_held(node.value(), at.index, at.term);
-            members.is_quorum(&members.members().filter(has_entry).collect())
+        let is_membership_change = logs.change(at).is_some();
+        let membership_count = if is_membership_change { 1 } else { 2 };
+        let mut latest_memberships = self.memberships.range(..at.index).rev().take(membership_count);
+        let has_entry = |node: &NodeId| disks.has_held(node.value(), at.index, at.term);
+        latest_memberships.any(|(_, membership)| {
+            let nodes_with_entry = membership.members().filter(has_entry).collect();
+            membership.is_quorum(&nodes_with_entry)
         })
     }
 
     /// Updates the membership if the entry is a valid membership change.
-    fn apply_change(&mut self, at: Position, logs: &LogMatching) {
+    fn apply_membership_change(&mut self, at: Position, logs: &LogMatching) {
         let Some(change) = logs.change(at) else { return };
-        if let Ok(members) = self.members().after(change, at.term) {
-            self.members.insert(at.index, members);
-            let was_suspended = false;
-            self.demoted_learners.extend(change.demoted().map(|node| (node, was_suspended)));
-            // The nodes that the change removes or suspends.
-            for node in change.leavers() {
-                self.demoted_learners.entry(node).and_modify(|was_suspended| *was_suspended = true);
+        let Ok(new_membership) = self.members().after(change, at.term) else { return };
+        self.memberships.insert(at.index, new_membership);
+        for node in change.demoted() {
+            self.demoted_learners.insert(node, Demotion { was_suspended: false });
+        }
+        // The leavers are the nodes that the change removes or suspends.
+        for node in change.leavers() {
+            if let Some(demotion) = self.demoted_learners.get_mut(&node) {
+                demotion.was_suspended = true;
             }
-            for node in change.promoted() {
-                self.demoted_learners.remove(&node);
-            }
+        }
+        for node in change.promoted() {
+            self.demoted_learners.remove(&node);
         }
     }
 
@@ -167,8 +186,8 @@ impl Committed {
         if first_rewritten_index > *last_checked_index {
             return Ok(());
         }
-        for (index, (expected, _)) in self.log.range(first_rewritten_index..=*last_checked_index) {
-            if logs.prefix(node, *index) != Some(*expected) {
+        for (index, committed) in self.log.range(first_rewritten_index..=*last_checked_index) {
+            if logs.prefix(node, *index) != Some(committed.prefix) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
                 return broken(Rule::Committed, description);
             }
@@ -178,12 +197,12 @@ impl Committed {
 
     /// Returns the committed log prefix up to an index.
     pub fn prefix(&self, index: LogIndex) -> Option<Prefix> {
-        self.log.get(&index).map(|(prefix, _)| *prefix)
+        self.log.get(&index).map(|committed| committed.prefix)
     }
 
     /// Returns the last index that was certainly committed in a term before `term`.
     pub fn last_committed_before(&self, term: Term) -> Option<LogIndex> {
-        self.log.iter().rfind(|(_, (_, committed_in))| *committed_in < term).map(|(index, _)| *index)
+        self.log.iter().rfind(|(_, committed)| committed.committed_by_term < term).map(|(index, _)| *index)
     }
 }
 

@@ -3,7 +3,6 @@
 //! A leader that drops the entries after a snapshot while it sends that snapshot must send another one. Under load, the
 //! follower then never catches up.
 
-use core::ops::RangeInclusive;
 use core::time::Duration;
 
 use rivven_cluster::id::{LogIndex, NodeId};
@@ -22,8 +21,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 200;
 /// Remembers the lengths of the committed entries, and the snapshots of each node.
 #[derive(Default)]
 pub struct Compaction {
-    /// Bytes of entries that a node may keep although its snapshot covers them, or the size of the snapshot if that is larger.
-    /// `None` if the setting is not known.
+    /// The setting for how many bytes of entries a node may keep although its snapshot covers them. A node with a larger
+    /// snapshot may keep as many bytes as that has. `None` if the setting is unknown, which disables the checks.
     retained_bytes_max: Option<u64>,
     /// Length of the command in each committed entry.
     command_lengths: SortedMap<LogIndex, u64>,
@@ -32,10 +31,11 @@ pub struct Compaction {
 
 #[derive(Default)]
 struct NodeLog {
-    /// First entry in memory at the end of the last step.
+    /// Index of the first entry in memory at the end of the last step; `None` until the cluster has formed.
     first_index: Option<LogIndex>,
-    /// Index and length of the last snapshot that the node has saved.
+    /// Index of the last snapshot that the node has begun to save.
     snapshot_index: LogIndex,
+    /// Length of that snapshot.
     snapshot_bytes: u64,
     /// Whether that snapshot has become durable in this step.
     has_new_snapshot: bool,
@@ -46,7 +46,7 @@ struct NodeLog {
 #[derive(Default)]
 struct Transfer {
     snapshot_index: LogIndex,
-    /// Time at which the follower last acknowledged a chunk; `None` before the first one and after the last.
+    /// Time at which the follower last acknowledged a chunk; `None` before the first chunk and once the transfer is complete.
     acknowledged_at: Option<Duration>,
 }
 
@@ -83,11 +83,14 @@ impl Compaction {
                     transfer.acknowledged_at = is_progress.then_some(now);
                 }
             }
+            // A transfer ends when the follower accepts entries again, or is unreachable.
             Input::Message {
-                from,
+                from: follower,
                 message: Message::Raft(raft::Message { body: Body::AppendAccepted { .. }, .. }),
             }
-            | Input::Unreachable(from) => _ = log.transfers.remove(&from.value()),
+            | Input::Unreachable(follower) => {
+                log.transfers.remove(&follower.value());
+            }
             _ => {}
         }
     }
@@ -104,22 +107,24 @@ impl Compaction {
             }
             Output::Send {
                 to: Peer::Node(to),
-                message: Message::Transfer(SnapshotMessage::Part { parcel, .. }),
-            } if parcel.membership.contains(*to) => {
+                message: Message::Transfer(SnapshotMessage::Part { parcel: snapshot, .. }),
+            } if snapshot.membership.contains(*to) => {
                 let transfer = log.transfers.entry(to.value()).or_default();
-                if transfer.snapshot_index != parcel.at.index {
-                    *transfer = Transfer { snapshot_index: parcel.at.index, acknowledged_at: None };
+                if transfer.snapshot_index != snapshot.at.index {
+                    *transfer = Transfer { snapshot_index: snapshot.at.index, acknowledged_at: None };
                 }
             }
+            // The node's role, term or leader has changed.
             Output::Event(Event::Standing(_)) => log.transfers.clear(),
             Output::Event(Event::Membership(members)) => {
-                log.transfers.retain(|node, _| NodeId::new(*node).is_some_and(|node| members.contains(node)));
+                log.transfers
+                    .retain(|follower, _| NodeId::new(*follower).is_some_and(|id| members.contains(id)));
             }
             _ => {}
         }
     }
 
-    /// Checks the first entry that `node` has in memory at the end of a step.
+    /// Checks what `node` has kept if it has compacted its log in this step. `first_index` is that of its first entry in memory.
     pub fn on_step_end(&mut self, node: u64, first_index: Option<LogIndex>, now: Duration) -> Verdict {
         let log = self.nodes.entry(node).or_default();
         let previous_first_index = core::mem::replace(&mut log.first_index, first_index);
@@ -127,17 +132,19 @@ impl Compaction {
         let Some(previous_first_index) = previous_first_index else { return Ok(()) };
         let Some(first_index) = first_index else { return Ok(()) };
         let Some(retained_bytes_max) = self.retained_bytes_max else { return Ok(()) };
-        if !has_new_snapshot || first_index <= previous_first_index {
+        let has_compacted = has_new_snapshot && first_index > previous_first_index;
+        if !has_compacted {
             return Ok(());
         }
         let snapshot_index = log.snapshot_index;
         let kept_bytes_max = retained_bytes_max.max(log.snapshot_bytes);
-        let command_bytes_in = |range: RangeInclusive<LogIndex>| {
+        // Sums the commands from an index up to the snapshot. There are none if that index is after the snapshot.
+        let command_bytes_from = |from_index: LogIndex| {
             let lengths =
-                self.command_lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
+                self.command_lengths.range(from_index..).take_while(|(index, _)| **index <= snapshot_index);
             lengths.map(|(_, length)| length).sum::<u64>()
         };
-        let kept_bytes = command_bytes_in(first_index..=snapshot_index);
+        let kept_bytes = command_bytes_from(first_index);
         if kept_bytes > kept_bytes_max {
             let description = format!(
                 "node {node} keeps {kept_bytes} bytes of entries behind its snapshot at {snapshot_index}"
@@ -145,18 +152,25 @@ impl Compaction {
             return broken(Rule::Resources, description);
         }
         // A follower that receives an earlier snapshot needs the entries after it. The leader must keep them if they fit.
-        let are_lengths_known =
-            self.command_lengths.last_key_value().is_some_and(|(last, _)| *last >= snapshot_index);
-        for (follower, Transfer { snapshot_index: sent_snapshot_index, acknowledged_at }) in &log.transfers {
-            let is_active =
-                acknowledged_at.is_some_and(|acknowledged_time| now <= acknowledged_time + PROGRESS_WINDOW);
+        let are_lengths_known = self
+            .command_lengths
+            .last_key_value()
+            .is_some_and(|(last_index, _)| *last_index >= snapshot_index);
+        if !are_lengths_known {
+            return Ok(());
+        }
+        let dropped_indexes = previous_first_index..first_index;
+        for (follower, transfer) in &log.transfers {
+            let is_progressing = transfer.acknowledged_at.is_some_and(|at| now <= at + PROGRESS_WINDOW);
+            let sent_snapshot_index = transfer.snapshot_index;
+            let first_needed_index = sent_snapshot_index.next();
             let needed_entry_count = snapshot_index.value().saturating_sub(sent_snapshot_index.value());
-            let needed_bytes = command_bytes_in(sent_snapshot_index.next()..=snapshot_index)
-                + needed_entry_count * ENTRY_OVERHEAD_BYTES;
-            let drops_needed_entries = (previous_first_index..first_index)
-                .contains(&sent_snapshot_index.next())
-                && needed_bytes <= kept_bytes_max;
-            if are_lengths_known && is_active && drops_needed_entries {
+            let needed_bytes =
+                command_bytes_from(first_needed_index) + needed_entry_count * ENTRY_OVERHEAD_BYTES;
+            if is_progressing
+                && dropped_indexes.contains(&first_needed_index)
+                && needed_bytes <= kept_bytes_max
+            {
                 let description = format!(
                     "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"
                 );

@@ -1,13 +1,13 @@
 //! KIP-455 and `min.insync.replicas`: no reassignment command drops a complete copy that is needed.
 //!
-//! A replica is *complete* if it is in sync or eligible. An acknowledged record may be on only `min_in_sync` disks. So after each start, replacement or cancellation of a
-//! reassignment, at least `min_in_sync` complete copies must be left, or all of them if there are fewer. Copies on
-//! nodes that are not active do not count.
+//! A replica is *complete* if it is in sync, or eligible to lead (KIP-966). Acknowledged data may be on only `min_in_sync`
+//! disks. So after each start, replacement or cancellation of a reassignment, at least `min_in_sync` complete copies must be
+//! left, or all of them if there are fewer. Copies on nodes that are not active do not count.
 //!
-//! The checker applies the committed log itself, so it can check each command against the state that the command met.
-//! The leader checks a command earlier, when it appends the command to its log. In between, nodes may be fenced and
-//! unfenced, which does not change the partition record that the command refers to. So it is enough that the command
-//! was harmless at some time since the record last changed.
+//! The checker replays the committed log itself, so it can check each command against the state to which it is applied. The
+//! other checkers read that state, too. The leader validates a command earlier, when it appends the command to its log. In
+//! between, nodes may be fenced and unfenced, which does not change the partition's *record*, its entry in the metadata. So it
+//! is enough that the command was harmless at some time since that record last changed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,7 +21,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// Number of metadata commands for which the active nodes are kept. No command waits in a log behind more than so many.
+/// Number of metadata commands for which the active nodes are kept. No command is appended behind more unapplied commands.
 const HISTORY_COMMANDS_MAX: usize = 200;
 
 /// Applies the committed log and checks the reassignments in it.
@@ -34,9 +34,9 @@ pub struct CompleteCopies {
     unapplied_entries: SortedMap<Position, Content>,
     /// Number of metadata commands that were applied.
     command_count: u64,
-    /// Partitions after the last command.
+    /// The history of each partition that exists after the last command.
     partitions: SortedMap<PartitionId, PartitionHistory>,
-    /// Active nodes after each of the last commands.
+    /// Active nodes after each of the last commands, oldest first.
     active_node_history: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
     has_missed_entry: bool,
@@ -50,13 +50,14 @@ struct PartitionHistory {
     /// The value of `command_count` when the record last changed.
     changed_at_command: u64,
     /// Lowest `min_in_sync` of its topic since then.
-    min_in_sync: usize,
+    lowest_min_in_sync: usize,
 }
 
 impl Default for CompleteCopies {
     fn default() -> CompleteCopies {
         CompleteCopies {
             state: ClusterState::default(),
+            // The first entry follows the position `BIRTH`.
             applied_index: BIRTH.index,
             unapplied_entries: SortedMap::new(),
             command_count: 0,
@@ -81,19 +82,19 @@ impl CompleteCopies {
         if !self.has_missed_entry || snapshot.at.index <= self.applied_index {
             return;
         }
-        if let Ok((state, _)) = ClusterState::restore(&snapshot.state) {
-            self.state = state;
-            self.applied_index = snapshot.at.index;
-            self.has_missed_entry = false;
-            self.unapplied_entries.retain(|at, _| at.index > snapshot.at.index);
-            self.partitions.clear();
-            self.active_node_history.clear();
-            let topics: Vec<TopicId> = self.state.metadata().topics().map(|(topic, _)| topic).collect();
-            self.update_histories(topics.into_iter().map(Delta::Topic));
-        }
+        let Ok((state, _application_state)) = ClusterState::restore(&snapshot.state) else { return };
+        self.state = state;
+        self.applied_index = snapshot.at.index;
+        self.has_missed_entry = false;
+        self.unapplied_entries.retain(|at, _| at.index > snapshot.at.index);
+        // The histories begin anew, as if one command had changed all topics.
+        self.partitions.clear();
+        self.active_node_history.clear();
+        let topic_ids: Vec<TopicId> = self.state.metadata().topics().map(|(id, _)| id).collect();
+        self.update_histories(topic_ids.into_iter().map(Delta::Topic));
     }
 
-    /// Records that the cluster continues with one node, whose log begins with a new snapshot.
+    /// Records a forced recovery: the cluster continues with one node, whose log begins with a new snapshot.
     pub fn on_recovery(&mut self) {
         *self = CompleteCopies { has_missed_entry: true, ..CompleteCopies::default() };
     }
@@ -103,9 +104,10 @@ impl CompleteCopies {
         self.unapplied_entries.get(&at)
     }
 
-    /// Returns the metadata command that was applied last, with the state after it.
+    /// Takes the metadata command that was applied last, and returns it with the state after it.
     pub fn take_metadata_command(&mut self) -> Option<(Ordered, &ClusterState)> {
-        Some((self.last_metadata_command.take()?, &self.state))
+        let command = self.last_metadata_command.take()?;
+        Some((command, &self.state))
     }
 
     /// Returns the state at an index, if that is the last one that was applied here.
@@ -148,13 +150,18 @@ impl CompleteCopies {
         };
         self.applied_index = at.index;
         // Drops the entries of other terms up to this index, which can no longer be committed.
-        while self.unapplied_entries.pop_first_if(|first, _| first.index <= at.index).is_some() {}
+        while self.unapplied_entries.first_key_value().is_some_and(|(stale_at, _)| stale_at.index <= at.index)
+        {
+            self.unapplied_entries.pop_first();
+        }
         match content {
             Content::Change(change) => self.state.apply_change(&change),
+            // A new leader appends an empty entry.
             Content::Command(command) if command.is_empty() => {}
             Content::Command(command) => {
-                let applied = self.state.apply(at, &command, |_| bytes::Bytes::new());
-                if let Applied::Metadata(committed) = applied {
+                // This replica has no state machine.
+                let skip_execution = |_: &[u8]| bytes::Bytes::new();
+                if let Applied::Metadata(committed) = self.state.apply(at, &command, skip_execution) {
                     let has_changed = committed.answer == Ok(Outcome::Changed);
                     let verdict =
                         if has_changed { self.check_reassignment(at, &committed.command) } else { Ok(()) };
@@ -174,22 +181,26 @@ impl CompleteCopies {
             if let Delta::Partition(id) | Delta::MayHaveLost(id) = delta {
                 self.update_partition_history(id);
             }
-            // After a change of a topic, all its partitions are updated, including those that no longer exist.
-            let (Delta::Topic(topic) | Delta::TopicGone(topic)) = delta else { continue };
-            let partition_count =
-                self.state.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
-            let tracked_partitions = self.partitions.range(PartitionId { topic, number: 0 }..);
-            let tracked_count = tracked_partitions.take_while(|(id, _)| id.topic == topic).count();
-            for number in (0..).take(partition_count.max(tracked_count)) {
-                self.update_partition_history(PartitionId { topic, number });
+            if let Delta::Topic(topic) | Delta::TopicGone(topic) = delta {
+                self.update_topic_history(topic);
             }
         }
         let nodes = self.state.metadata().nodes();
-        let active_nodes =
-            nodes.filter(|(_, record)| record.state == NodeState::Active).map(|(node, _)| node);
+        let active_nodes = nodes.filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id);
         self.active_node_history.push_back(active_nodes.collect());
-        let excess = self.active_node_history.len().saturating_sub(HISTORY_COMMANDS_MAX);
-        self.active_node_history.drain(..excess);
+        if self.active_node_history.len() > HISTORY_COMMANDS_MAX {
+            self.active_node_history.pop_front();
+        }
+    }
+
+    /// Updates the histories of all partitions of a topic, including those that no longer exist.
+    fn update_topic_history(&mut self, topic_id: TopicId) {
+        let current_count = self.state.metadata().topic(topic_id).map_or(0, |topic| topic.partitions.len());
+        let tracked_partitions = self.partitions.range(PartitionId { topic: topic_id, number: 0 }..);
+        let tracked_count = tracked_partitions.take_while(|(id, _)| id.topic == topic_id).count();
+        for number in (0..).take(current_count.max(tracked_count)) {
+            self.update_partition_history(PartitionId { topic: topic_id, number });
+        }
     }
 
     /// Updates the history of a partition from the current metadata.
@@ -199,16 +210,17 @@ impl CompleteCopies {
             self.partitions.remove(&id);
             return;
         };
-        let min_in_sync = metadata.topic(id.topic).map_or(1, |topic| usize::from(topic.spec.min_in_sync));
+        let topic = metadata.topic(id.topic).expect("a partition has a topic");
+        let min_in_sync = usize::from(topic.spec.min_in_sync);
         match self.partitions.get_mut(&id) {
             Some(history) if history.record == *record => {
-                history.min_in_sync = history.min_in_sync.min(min_in_sync)
+                history.lowest_min_in_sync = history.lowest_min_in_sync.min(min_in_sync);
             }
             Some(_) | None => {
                 let history = PartitionHistory {
                     record: record.clone(),
                     changed_at_command: self.command_count,
-                    min_in_sync,
+                    lowest_min_in_sync: min_in_sync,
                 };
                 self.partitions.insert(id, history);
             }
@@ -223,14 +235,15 @@ impl CompleteCopies {
         if history.record.epoch != epoch {
             return Ok(());
         }
-        let commands_since_change = to_usize(self.command_count - history.changed_at_command + 1);
-        let mut active_sets = self.active_node_history.iter().rev().take(commands_since_change);
+        // One set of active nodes for the command that has changed the record, and one for each later command.
+        let set_count = to_usize(self.command_count - history.changed_at_command + 1);
+        let mut active_sets = self.active_node_history.iter().rev().take(set_count);
         if active_sets.any(|active_nodes| history.keeps_enough_copies(active_nodes, &new_record.replicas)) {
             return Ok(());
         }
-        let record = &history.record;
+        let old_record = &history.record;
         let description = format!(
-            "{command:?} at {} leaves too few complete copies of {record:?}: {new_record:?}",
+            "{command:?} at {} leaves too few complete copies of {old_record:?}: {new_record:?}",
             at.index
         );
         broken(Rule::CompleteCopies, description)
@@ -238,13 +251,13 @@ impl CompleteCopies {
 }
 
 impl PartitionHistory {
-    /// Checks that `replicas` keep enough complete copies while the nodes in `active_nodes` are active.
-    fn keeps_enough_copies(&self, active_nodes: &BTreeSet<NodeId>, replicas: &[NodeId]) -> bool {
-        let Partition { in_sync, eligible, .. } = &self.record;
+    /// Returns whether `new_replicas` keep enough complete copies while the nodes in `active_nodes` are active.
+    fn keeps_enough_copies(&self, active_nodes: &BTreeSet<NodeId>, new_replicas: &[NodeId]) -> bool {
+        let Partition { in_sync, eligible, replicas, .. } = &self.record;
         let complete_replicas = || in_sync.iter().chain(eligible).filter(|node| active_nodes.contains(node));
-        let remaining_count = complete_replicas().filter(|node| replicas.contains(node)).count();
-        let required_count =
-            self.min_in_sync.min(self.record.replicas.len()).min(complete_replicas().count());
+        let remaining_count = complete_replicas().filter(|node| new_replicas.contains(node)).count();
+        let effective_min_in_sync = self.lowest_min_in_sync.min(replicas.len());
+        let required_count = effective_min_in_sync.min(complete_replicas().count());
         remaining_count >= required_count
     }
 }

@@ -1,6 +1,7 @@
-//! (Ours) A node replies to each request exactly once.
+//! (Ours) Conservation of requests: a node replies to each request exactly once.
 //!
-//! Clients time out and retry, which hides a lost reply. So a run ends with a phase without clients, in which nothing may be left.
+//! Clients time out and retry, which hides a lost reply. So a run ends with a phase without clients, after which no request may
+//! be unanswered.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -12,50 +13,57 @@ use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, broken};
 
-/// First ID that a driver does not assign. Such inputs get no reply.
+/// Request IDs from this one on mark internal inputs, which get no reply. A driver assigns only lower IDs.
 const FIRST_RESERVED_ID: u64 = 1 << 63;
 
-/// The requests that each process has yet to answer, each with the time until which it has asked to wait.
+/// Tracks the requests that the process of each node has yet to answer.
 #[derive(Default)]
 pub struct Conservation {
+    /// By node and request, the time from which the reply is due.
     open_requests: SortedMap<u64, SortedMap<RequestId, Duration>>,
 }
 
 impl Conservation {
-    /// Records that a process of `node` started.
+    /// Records that a process of `node` started. It owes no replies for its predecessor.
     pub fn on_start(&mut self, node: u64) {
         self.open_requests.remove(&node);
     }
 
     /// Records a request to `node`.
     pub fn on_request(&mut self, node: u64, id: RequestId, request: &Request, now: Duration) {
-        let wait = if let Request::Ask { ask: PartitionRequest::Consume(consume), .. } = request {
-            consume.wait
-        } else {
-            Duration::ZERO
-        };
-        if id.value() < FIRST_RESERVED_ID {
-            self.open_requests.entry(node).or_default().insert(id, now.saturating_add(wait));
+        if id.value() >= FIRST_RESERVED_ID {
+            return;
         }
+        // A consumer's fetch is a long poll. Any other reply is due at once.
+        let due_at = if let Request::Ask { ask: PartitionRequest::Consume(consume), .. } = request {
+            now.saturating_add(consume.wait)
+        } else {
+            now
+        };
+        self.open_requests.entry(node).or_default().insert(id, due_at);
     }
 
-    /// Checks a reply of `node`.
+    /// Checks that a reply of `node` answers an open request, and closes that request.
     pub fn on_reply(&mut self, node: u64, id: RequestId) -> Verdict {
-        match self.open_requests.get_mut(&node).and_then(|requests| requests.remove(&id)) {
-            Some(_) => Ok(()),
-            None => {
-                broken(Rule::Conservation, format!("node {node} replies to request {id}, which is not open"))
-            }
+        let was_open = self.open_requests.get_mut(&node).and_then(|requests| requests.remove(&id)).is_some();
+        if !was_open {
+            return broken(
+                Rule::Conservation,
+                format!("node {node} replies to request {id}, which is not open"),
+            );
         }
+        Ok(())
     }
 
     /// Describes an overdue request to one of these nodes.
     pub fn describe_overdue_request(&self, nodes: &BTreeSet<u64>, now: Duration) -> Option<String> {
-        nodes.iter().find_map(|node| {
-            let (id, deadline) =
-                self.open_requests.get(node)?.iter().find(|(_, deadline)| **deadline <= now)?;
-            Some(format!("node {node} has not replied to request {id} since {deadline:?}"))
-        })
+        for node in nodes {
+            let Some(requests) = self.open_requests.get(node) else { continue };
+            if let Some((id, due_at)) = requests.iter().find(|(_, due_at)| **due_at <= now) {
+                return Some(format!("node {node} has not replied to request {id} since {due_at:?}"));
+            }
+        }
+        None
     }
 }
 

@@ -1,11 +1,14 @@
 //! KIP-631, the controller: it does not repeat a command that still waits in the log. (Ours: it completes each plan.)
+//!
+//! A *plan* is a set of [`Change`]s, each of which moves one partition from one list of replicas to another. An [`Ordered`] is a
+//! committed metadata command with its result. This checker also verifies the rules for node registrations and the feature level.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeEpoch, NodeId, PartitionId, Term, Token};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::{
-    Alteration, Command, Delta, FenceReason, Metadata, NodeState, Outcome, Partition,
+    Alteration, Command, Delta, FenceReason, Metadata, NodeState, Outcome,
 };
 use rivven_cluster::partition::planner::Change;
 use rivven_cluster::raft::{Indexes, Position};
@@ -15,7 +18,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::placement::could_span_more_racks;
 use super::{Rule, Verdict, broken};
 
-/// Number of recent commands that are compared.
+/// Number of recent commands that are searched for duplicates.
 const RECENT_COMMANDS_MAX: usize = 32;
 /// Maximum number of equal commands that wait in the log together.
 const UNAPPLIED_DUPLICATES_MAX: usize = 4;
@@ -25,22 +28,27 @@ const UNAPPLIED_DUPLICATES_MAX: usize = 4;
 pub struct Controller {
     /// Applied index of the leader of a term when its log first reached an index.
     applied_at_append: SortedMap<(Term, LogIndex), LogIndex>,
-    /// Token of the disk with which each node has last registered.
+    /// Token that identifies the disk with which each node has last registered.
     disk_tokens: SortedMap<NodeId, Token>,
     /// Epoch in which each node was last unfenced.
     unfenced_epochs: SortedMap<NodeId, NodeEpoch>,
     /// The last committed commands that the controller has proposed.
-    recent_commands: VecDeque<(Position, Command)>,
+    recent_commands: VecDeque<RecentCommand>,
     /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
     pending_changes: SortedMap<PartitionId, Change>,
     /// The new replicas that reassignments are filling.
     transfers_in_progress: SortedMap<PartitionId, Vec<ReplicaTransfer>>,
     /// Partitions whose reassignment was ever rejected. A plan leaves them out.
     rejected_partitions: BTreeSet<PartitionId>,
-    /// Nodes that were removed, or whose disks were ever short of space. A plan skips changes that add a replica there.
+    /// Nodes that were removed, or whose disks were ever short of space. A plan skips changes that add a replica on one.
     pub(super) unsuitable_nodes: BTreeSet<u64>,
-    /// Members that are suspended now. A plan skips changes that add a replica there, too.
+    /// Nodes that are currently suspended from the Raft membership. A plan skips changes that add a replica on one.
     pub(super) suspended_nodes: BTreeSet<NodeId>,
+}
+
+struct RecentCommand {
+    at: Position,
+    command: Command,
 }
 
 /// The transfer of a partition's records to a new replica.
@@ -77,9 +85,8 @@ impl Controller {
         let is_eligible = |id: &PartitionId| {
             metadata.partition(*id).is_some_and(|partition| partition.eligible.contains(&node))
         };
-        if let Some(id) = metadata.partitions_of(node).find(is_eligible)
-            && has_new_disk
-        {
+        let eligible_partition = metadata.partitions_of(node).find(is_eligible);
+        if has_new_disk && let Some(id) = eligible_partition {
             return broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"));
         }
         Ok(())
@@ -88,24 +95,26 @@ impl Controller {
     /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
     /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
     fn check_late_proposals(&mut self, committed: &Ordered, metadata: &Metadata) -> Verdict {
-        // The node that this command has fenced, or has unfenced after a restart, with the node epoch that is now stale.
-        let stale_registration = match (&committed.command, &committed.answer) {
-            (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
-            (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => {
-                match self.unfenced_epochs.insert(*node, *epoch) {
-                    Some(previous_epoch) if previous_epoch != *epoch => Some((*node, previous_epoch)),
-                    Some(_) | None => None,
-                }
+        if committed.answer != Ok(Outcome::Changed) {
+            return Ok(());
+        }
+        let (node, stale_epoch) = if let Command::FenceNode { node, epoch, .. } = &committed.command {
+            (*node, *epoch)
+        } else if let Command::UnfenceNode { node, epoch, .. } = &committed.command {
+            // A node that is unfenced in a new epoch has restarted.
+            match self.unfenced_epochs.insert(*node, *epoch) {
+                Some(previous_epoch) if previous_epoch != *epoch => (*node, previous_epoch),
+                Some(_) | None => return Ok(()),
             }
-            (_, _) => None,
+        } else {
+            return Ok(());
         };
-        let Some((node, stale_epoch)) = stale_registration else { return Ok(()) };
-        let alteration = metadata
+        let expansion = metadata
             .partitions_of(node)
             .find_map(|partition| isr_expansion(metadata, partition, node, stale_epoch));
-        let Some(alteration) = alteration else { return Ok(()) };
-        let late_proposal = Command::AlterPartition(alteration);
-        let (answer, _) = metadata.clone().apply(committed.at.index.next(), &late_proposal);
+        let Some(expansion) = expansion else { return Ok(()) };
+        let late_proposal = Command::AlterPartition(expansion);
+        let (answer, _deltas) = metadata.clone().apply(committed.at.index.next(), &late_proposal);
         if answer.is_ok() {
             return broken(
                 Rule::Metadata,
@@ -116,35 +125,45 @@ impl Controller {
     }
 
     /// Checks that the controller has not appended a command too often while its earlier duplicates were not applied.
-    fn check_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
+    fn check_repetition(&mut self, committed: &Ordered) -> Verdict {
+        let Ordered { at, command, .. } = committed;
         let is_from_controller = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
             || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
         if !is_from_controller {
             return Ok(());
         }
-        let Some(((term, _), leader_applied_index)) =
-            self.applied_at_append.range((at.term, at.index)..).next()
-        else {
-            return Ok(());
-        };
-        if *term != at.term {
-            return Ok(());
+        let Some(leader_applied_index) = self.applied_index_at_append(*at) else { return Ok(()) };
+        self.recent_commands.push_back(RecentCommand { at: *at, command: command.clone() });
+        if self.recent_commands.len() > RECENT_COMMANDS_MAX {
+            self.recent_commands.pop_front();
         }
-        self.recent_commands.push_back((*at, command.clone()));
-        self.recent_commands.drain(..self.recent_commands.len().saturating_sub(RECENT_COMMANDS_MAX));
-        let is_unapplied_duplicate = |(recent_at, recent_command): &&(Position, Command)| {
-            recent_at.term == at.term && recent_at.index > *leader_applied_index && recent_command == command
-        };
-        match self.recent_commands.iter().filter(is_unapplied_duplicate).count() {
-            ..=UNAPPLIED_DUPLICATES_MAX => Ok(()),
-            duplicates => {
-                broken(Rule::Efficiency, format!("{duplicates} copies of {command:?} wait in the log"))
-            }
+        let was_unapplied =
+            |recent_at: Position| recent_at.term == at.term && recent_at.index > leader_applied_index;
+        let duplicate_count = self
+            .recent_commands
+            .iter()
+            .filter(|recent| was_unapplied(recent.at) && recent.command == *command)
+            .count();
+        if duplicate_count > UNAPPLIED_DUPLICATES_MAX {
+            return broken(
+                Rule::Efficiency,
+                format!("{duplicate_count} copies of {command:?} wait in the log"),
+            );
         }
+        Ok(())
     }
 
-    /// Handles a command that may have abandoned transfers of a partition. The controller then backs off from all transfers
-    /// between the same two nodes, so the plan may finish without the changes that need one.
+    /// Returns the index that the leader had applied when it appended an entry, if that was observed.
+    fn applied_index_at_append(&self, at: Position) -> Option<LogIndex> {
+        // One step can append several entries, and only its last index is recorded.
+        let ((term, _), applied_index) = self.applied_at_append.range((at.term, at.index)..).next()?;
+        (*term == at.term).then_some(*applied_index)
+    }
+
+    /// Handles a command that replaces or cancels the reassignment of a partition, which may abandon transfers.
+    ///
+    /// The controller then backs off from all transfers between the same two nodes, so the plan may finish without the changes
+    /// that need such a transfer.
     fn on_transfers_ended(&mut self, id: PartitionId, metadata: &Metadata) {
         for ReplicaTransfer { source, target } in self.transfers_in_progress.remove(&id).unwrap_or_default() {
             let was_abandoned =
@@ -167,73 +186,92 @@ impl Controller {
                 self.pending_changes.remove(id);
             }
         }
-        let has_changed = committed.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
+        let had_effect = committed.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same);
         match &committed.command {
-            Command::StartReassignment { partition, .. } if !has_changed => {
-                _ = self.rejected_partitions.insert(*partition)
+            Command::StartReassignment { partition, .. } if !had_effect => {
+                self.rejected_partitions.insert(*partition);
             }
-            _ if !has_changed => {}
+            _ if !had_effect => {}
             Command::SubmitPlan { changes, .. } => {
                 self.pending_changes.extend(changes.iter().map(|change| (change.partition, change.clone())));
             }
             Command::CancelPlan { .. } => self.pending_changes.clear(),
             Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. } => {
-                self.on_transfers_ended(*partition, metadata)
+                self.on_transfers_ended(*partition, metadata);
             }
             Command::FinishPlan { plan } => {
-                let mut pending_changes = core::mem::take(&mut self.pending_changes).into_values();
-                let should_have_started = |change: &Change| {
-                    !self.rejected_partitions.contains(&change.partition)
-                        && !added_replicas(change).any(|node| self.unsuitable_nodes.contains(&node.value()))
-                        && !added_replicas(change).any(|node| self.suspended_nodes.contains(&node))
-                        && can_start(change, metadata)
-                };
-                if let Some(change) = pending_changes.find(should_have_started) {
+                let unstarted_changes = core::mem::take(&mut self.pending_changes);
+                let should_have_started =
+                    |change: &Change| !self.may_skip(change) && can_start(change, metadata);
+                if let Some(change) = unstarted_changes.into_values().find(should_have_started) {
                     return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
             _ => {}
         }
-        for delta in &committed.deltas {
-            if let Delta::Partition(id) = delta {
-                let source = leader_of(*id, metadata);
-                let targets = metadata.partition(*id).into_iter().flat_map(Partition::adding);
-                self.transfers_in_progress
-                    .insert(*id, targets.map(|target| ReplicaTransfer { source, target }).collect());
-            }
+        self.track_transfers(&committed.deltas, metadata);
+        self.forget_blocked_changes(&committed.deltas, metadata);
+        Ok(())
+    }
+
+    /// Returns whether a plan may leave out a change, even if that could start.
+    fn may_skip(&self, change: &Change) -> bool {
+        let is_excluded = |node: NodeId| {
+            self.unsuitable_nodes.contains(&node.value()) || self.suspended_nodes.contains(&node)
+        };
+        self.rejected_partitions.contains(&change.partition) || added_replicas(change).any(is_excluded)
+    }
+
+    /// Updates the transfers of the partitions that a command has changed.
+    fn track_transfers(&mut self, deltas: &[Delta], metadata: &Metadata) {
+        for delta in deltas {
+            let Delta::Partition(id) = delta else { continue };
+            let source = leader_of(*id, metadata);
+            let transfers = match metadata.partition(*id) {
+                Some(partition) => {
+                    partition.adding().map(|target| ReplicaTransfer { source, target }).collect()
+                }
+                None => Vec::new(),
+            };
+            self.transfers_in_progress.insert(*id, transfers);
         }
+    }
+
+    /// Forgets the pending changes that cannot start after a command. A plan may skip a change that was ever blocked.
+    fn forget_blocked_changes(&mut self, deltas: &[Delta], metadata: &Metadata) {
         self.pending_changes
             .retain(|_, change| !added_replicas(change).any(|node| self.suspended_nodes.contains(&node)));
-        if committed.deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
+        if deltas.iter().any(|delta| matches!(delta, Delta::Node(_) | Delta::Plan)) {
             self.pending_changes.retain(|_, change| can_start(change, metadata));
         }
-        Ok(())
     }
 }
 
-/// Checks that the feature level is not raised while a node in the member directory has yet to register, and so to say which level
-/// it supports.
+/// Checks that the feature level is not raised while a member has yet to register. Until then, its supported level is unknown.
 fn check_feature_level(committed: &Ordered, state: &ClusterState) -> Verdict {
     if !committed.deltas.contains(&Delta::FeatureLevel) {
         return Ok(());
     }
-    match state.directory().iter().find(|(node, _)| state.metadata().node(*node).is_none()) {
-        None => Ok(()),
-        Some((node, _)) => {
-            broken(Rule::Features, format!("the level is raised before node {node} has registered"))
+    for (node, _) in state.directory().iter() {
+        let is_registered = state.metadata().node(node).is_some();
+        if !is_registered {
+            return broken(Rule::Features, format!("the level is raised before node {node} has registered"));
         }
     }
+    Ok(())
 }
 
-/// Returns the proposal with which the leader of a partition would add `node` to the in-sync replicas, if it is not one of them.
+/// Returns the proposal with which the leader of a partition would add `follower` to the in-sync replicas.
+///
+/// Returns `None` if the follower is already in sync, or the partition has no leader.
 fn isr_expansion(
     metadata: &Metadata,
     partition: PartitionId,
-    node: NodeId,
-    node_epoch: NodeEpoch,
+    follower: NodeId,
+    follower_node_epoch: NodeEpoch,
 ) -> Option<Alteration> {
     let record = metadata.partition(partition)?;
-    if record.in_sync.contains(&node) {
+    if record.in_sync.contains(&follower) {
         return None;
     }
     let leader = record.leader?;
@@ -244,7 +282,7 @@ fn isr_expansion(
         node_epoch: leader_node_epoch,
         leader_epoch: record.leader_epoch,
         epoch: record.epoch,
-        in_sync: vec![(leader, leader_node_epoch), (node, node_epoch)],
+        in_sync: vec![(leader, leader_node_epoch), (follower, follower_node_epoch)],
         is_recovered: true,
         voids_earlier: false,
     })
@@ -259,15 +297,17 @@ fn can_start(change: &Change, metadata: &Metadata) -> bool {
     let is_available = |node: &NodeId| {
         metadata.node(*node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
     };
-    metadata.partition(change.partition).is_some_and(|record| {
-        let is_fully_replicated =
-            record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
-        let is_pending = record.replicas == change.from && change.from != change.to;
-        // A change must not turn a placement that spans as many racks as possible into one that does not.
-        let keeps_rack_spread =
-            || could_span_more_racks(metadata, &change.from) || !could_span_more_racks(metadata, &change.to);
-        is_fully_replicated && is_pending && change.to.iter().all(is_available) && keeps_rack_spread()
-    })
+    let Some(partition) = metadata.partition(change.partition) else { return false };
+    let is_fully_replicated =
+        partition.in_sync.len() == partition.replicas.len() && partition.reassignment.is_none();
+    let is_pending = partition.replicas == change.from && change.from != change.to;
+    if !is_fully_replicated || !is_pending || !change.to.iter().all(is_available) {
+        return false;
+    }
+    // A change must not turn a placement that spans as many racks as possible into one that does not.
+    let worsens_rack_spread =
+        !could_span_more_racks(metadata, &change.from) && could_span_more_racks(metadata, &change.to);
+    !worsens_rack_spread
 }
 
 fn leader_of(id: PartitionId, metadata: &Metadata) -> Option<NodeId> {

@@ -1,4 +1,6 @@
 //! (Ours) The state in which a run may end: every node has caught up, and all work is done.
+//!
+//! A node is *lost* if it will never run or reach the cluster again. `running_nodes` are all other nodes.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -14,10 +16,10 @@ use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 
 impl Checkers {
-    /// Describes a record that the consumer group has yet to process. `running_nodes` are the nodes that are not lost.
+    /// Describes a record that the consumer group has yet to process.
     pub fn group_backlog(&self, running_nodes: &BTreeSet<u64>) -> Option<String> {
-        let is_checked = self.feature_level() >= TRANSACTIONS && !self.ignored_rules.contains(&Rule::Groups);
-        if !is_checked {
+        // Consumer groups need transactions.
+        if self.feature_level() < TRANSACTIONS || self.ignored_rules.contains(&Rule::Groups) {
             return None;
         }
         let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
@@ -33,9 +35,10 @@ impl Checkers {
         leaving_nodes.any(|node| metadata.partitions_lost_with(node, is_staying).next().is_some())
     }
 
-    /// Checks that the cluster has recovered after the faults. `running_nodes` are the nodes that are not lost.
+    /// Checks that the cluster has recovered after the faults:
+    ///
     /// - The cluster has formed.
-    /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
+    /// - All running nodes are members, and voters unless they are configured as learners or were demoted.
     /// - They have applied everything that any node has applied, and none considers its disk full.
     /// - No membership change is half done, and no removal is pending unless it would lose records.
     /// - The sessions of the coordination workload have ended.
@@ -52,7 +55,9 @@ impl Checkers {
         let members = self.committed.members();
         let has_expected_role = |node: u64| {
             let Some(id) = NodeId::new(node) else { return false };
-            let may_be_learner = !shape.votes(node) || self.committed.is_demoted(id, self.feature_level());
+            let is_configured_as_learner = !shape.votes(node);
+            let may_be_learner =
+                is_configured_as_learner || self.committed.is_demoted(id, self.feature_level());
             members.contains(id) && (members.voters().contains(&id) || may_be_learner)
         };
         if members.is_joint() {
@@ -72,12 +77,14 @@ impl Checkers {
                 return Err(format!("node {node} has not executed what others have, from {index} on"));
             }
         }
-        if let Some(node) = running_nodes.iter().find(|node| self.is_disk_full.get(node) == Some(&true)) {
+        let has_full_disk = |node: u64| self.is_disk_full.get(&node).copied().unwrap_or(false);
+        if let Some(node) = running_nodes.iter().find(|node| has_full_disk(**node)) {
             return Err(format!("node {node} still accepts only deletions"));
         }
         if let Some(session) = self.coordination.as_ref().and_then(Coordination::unexpired_session) {
             return Err(format!("session {session} has not ended, although no client renews it"));
         }
+        // An interval of 0 disables a subsystem.
         let has_gossip = shape.gossip_period > 0;
         if has_gossip && let Some((observer, member)) = self.gossip.missing_live_view(running_nodes) {
             return Err(format!("node {observer} does not hold node {member} live"));
@@ -86,6 +93,7 @@ impl Checkers {
         if !has_partitions {
             return Ok(());
         }
+        // After a forced recovery, the survivor must lead each partition of which it has a copy.
         if let Some(id) = self.survivor.leaderless_partition() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
@@ -100,8 +108,9 @@ impl Checkers {
         if let Some(problem) = self.metadata.unsettled(running_nodes, self.removed_nodes()) {
             return Some(problem);
         }
+        // `relieve_after` is the downtime after which the replicas of a node are replaced. 0 means never.
         let replaces_replicas_automatically = shape.relieve_after > 0;
-        let always_has_space = |_, _| true;
+        let always_has_space = |_partition, _node| true;
         if replaces_replicas_automatically
             && let Some(metadata) = self.metadata.newest()
             && let Some(problem) = super::placement::misplacement(metadata, &always_has_space)
@@ -111,25 +120,28 @@ impl Checkers {
         if self.ignored_rules.contains(&Rule::Records) {
             return None;
         }
-        self.records.unsettled(newest_metadata(&self.replayed_log, &self.metadata)?, running_nodes)
+        let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
+        self.records.unsettled(metadata, running_nodes)
     }
 
     /// Returns a number that changes while a reassignment copies records.
     pub(crate) fn reassignment_progress(&self) -> u64 {
-        newest_metadata(&self.replayed_log, &self.metadata)
-            .map_or(0, |metadata| self.records.reassignment_progress(metadata))
+        let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return 0 };
+        self.records.reassignment_progress(metadata)
     }
 
-    /// Returns the default timeout that a run may be waiting for: a plan's, or else a producer's.
+    /// Returns the library's default timeout that must expire before the run can converge, if any.
+    ///
+    /// That is the timeout of a blocked placement plan, or else that of a producer if the workload `may_produce` records.
     pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
         if self.metadata.awaits_plan(&self.removed_nodes().collect()) {
-            // The controller waits before it cancels the plan, and as long again before it makes the next one.
+            // The controller waits for `plan_patience` before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
         }
         may_produce.then(|| ProducerSettings::default().timeout)
     }
 
-    /// Describes a voter that should lead instead of the leader, in a run without faults.
+    /// Describes a voter with a higher election priority than the leader. Only a run without faults is checked.
     pub fn overlooked_preferred_voter(&mut self, shape: &Shape) -> Option<String> {
         if shape.trial != Some(Trial::Graceful) || !shape.has_priorities {
             return None;
@@ -137,8 +149,8 @@ impl Checkers {
         self.count_check(Rule::Leadership);
         let leader = self.latest_leader.node;
         let mut voters = self.committed.members().voters().iter();
-        let voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
-        Some(format!("node {leader} leads, although node {voter} has a higher priority"))
+        let preferred_voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
+        Some(format!("node {leader} leads, although node {preferred_voter} has a higher priority"))
     }
 
     /// Describes a request that one of these nodes has not answered.
@@ -146,25 +158,28 @@ impl Checkers {
         self.conservation.describe_overdue_request(nodes, self.now)
     }
 
-    /// Counts what a run that has converged with these nodes was excused from.
+    /// Counts the liveness check of a run that has converged, and the exemption if a joining node could not reach the cluster.
     pub fn on_converged(&mut self, shape: &Shape, running_nodes: &BTreeSet<u64>) {
         self.count_check(Rule::Liveness);
-        let absent_nodes: BTreeSet<u64> =
+        let lost_nodes: BTreeSet<u64> =
             (1..=shape.nodes).filter(|node| !running_nodes.contains(node)).collect();
         let is_stranded_joiner = |node: &u64| {
-            *node > shape.initial_members()
-                && shape.peers(*node).iter().all(|peer| absent_nodes.contains(peer))
+            let is_joiner = *node > shape.initial_members();
+            is_joiner && shape.peers(*node).iter().all(|peer| lost_nodes.contains(peer))
         };
-        if absent_nodes.iter().any(is_stranded_joiner) {
+        if lost_nodes.iter().any(is_stranded_joiner) {
             self.exempt(Exemption::StrandedNewcomer);
         }
     }
 
-    /// Checks that nodes that have applied the same entries have equal states. `states` has the applied index and the state of each node.
+    /// Checks that nodes that have applied the same entries have equal states.
+    ///
+    /// `states` has the applied index and the state of each node.
     pub fn compare_states<S: PartialEq>(&mut self, states: &SortedMap<u64, (LogIndex, S)>) {
+        // Each node is compared with the first node that has the same applied index.
         let mut first_by_index = SortedMap::new();
-        for (node, (applied, state)) in states {
-            let (first_node, first_state) = *first_by_index.entry(applied).or_insert((node, state));
+        for (node, (applied_index, state)) in states {
+            let (first_node, first_state) = *first_by_index.entry(applied_index).or_insert((node, state));
             if state != first_state {
                 self.record_violation(
                     Rule::StateMachineSafety,
@@ -174,19 +189,20 @@ impl Checkers {
         }
     }
 
-    /// Returns `lost_nodes` together with the joining nodes that cannot reach the cluster: they are not members, or have lost their state, and all
-    /// addresses that they know belong to lost nodes.
+    /// Returns `lost_nodes` together with the *stranded* joining nodes, which cannot reach the cluster.
+    ///
+    /// Such a node is not a member or has no state, and all peers in its configuration are lost.
     pub fn add_stranded_joiners(&self, shape: &Shape, mut lost_nodes: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();
-        let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
+        let is_member = |node: u64| NodeId::new(node).is_some_and(|id| members.contains(id));
         let knows_only_lost_peers =
             |node: &u64| shape.peers(*node).iter().all(|peer| lost_nodes.contains(peer));
-        let lacks_state = |node: &u64| {
+        let must_join = |node: &u64| {
             !is_member(*node)
                 || self.wiped_nodes.contains(node)
                 || self.applied_commands.has_executed_nothing(*node)
         };
-        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(lacks_state);
+        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(must_join);
         let stranded: Vec<u64> = joiners.filter(knows_only_lost_peers).collect();
         lost_nodes.extend(stranded);
         lost_nodes

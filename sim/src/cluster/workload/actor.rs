@@ -158,8 +158,8 @@ impl WorkloadEvent {
             WorkloadEvent::Violated(rule, description) => checkers.record_violation(rule, description),
             WorkloadEvent::Called(report) => checkers.on_call(report),
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
-            WorkloadEvent::SuspensionBegins => checkers.on_suspension(true),
-            WorkloadEvent::SuspensionEnds => checkers.on_suspension(false),
+            WorkloadEvent::SuspensionBegins => checkers.on_suspension_start(),
+            WorkloadEvent::SuspensionEnds => checkers.on_suspension_end(),
             WorkloadEvent::Health { began_ns, health } => checkers.on_health_report(began_ns, *health),
             WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
             WorkloadEvent::FaultTookEffect(id, kind) => {

@@ -1,11 +1,15 @@
 //! (Ours) No request succeeds without permission.
 //!
-//! The *programs* are the client of the simulator's workloads, which has all the grants that it needs unless an operator
-//! *suspends* it by a revocation or a restriction. *Tenants* are the other named clients.
+//! The simulator's workloads share one client name, the *programs*. That client has all the grants that it needs, unless an
+//! operator *suspends* it by a revocation or a restriction. *Tenants* are the other named clients.
 //!
-//! A command or a query needs its permission at its position in the log. Any other request needs it under every change that its
-//! node knows to be committed, with no delay: when it arrives, and again when records are returned. A node that has applied a
-//! removal tells the removed node only the members and the lineage.
+//! - A command or a query needs its permissions under the policy at its index in the log.
+//! - Any other request needs them under the policy at the commit index of its node: when it arrives, and again when records
+//!   are returned.
+//! - A node that has applied the removal of another node tells that node only the members and the *lineage*, which identifies
+//!   the cluster across forced recoveries.
+//!
+//! An *exchange* is a request that bundles several partition requests (`Question`s), each with a *tag* that its response repeats.
 
 mod model;
 
@@ -26,21 +30,21 @@ use super::{Rule, Verdict, broken};
 use crate::cluster::app::names::{ANY_TOPIC, PROGRAMS_CLIENT_NAME, grants_of_programs};
 use crate::cluster::observe::questions::questions;
 
-/// Follows the policy in the committed log, and the requests of callers with a name.
+/// Follows the policy in the committed log, and the requests of named clients and removed nodes.
 #[derive(Default)]
 pub struct AccessControl {
     /// The policy after each committed change.
     policy_history: SortedMap<LogIndex, PolicyVersion>,
-    /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
+    /// All policy changes that any node has received, in the order of arrival. Each may be in a log without being committed.
     requested_changes: Vec<Change>,
-    /// Last committed index.
+    /// Highest index that any node has committed.
     cluster_commit_index: LogIndex,
-    /// Callers of the committed entries that have opened sessions.
+    /// The client that has opened each session. The ID of a session is the index of the entry that opened it.
     session_owners: SortedMap<LogIndex, Principal>,
-    /// Callers of the other committed entries of tenants.
+    /// The tenant that has proposed the committed command at each index.
     tenant_callers: SortedMap<LogIndex, Principal>,
-    /// Successes at indexes that are not known to be committed yet.
-    unconfirmed_successes: SortedMap<LogIndex, Vec<PendingRequest>>,
+    /// Requests that have succeeded, by their log index, until that index is known to be committed.
+    unconfirmed_successes: SortedMap<LogIndex, Vec<TrackedRequest>>,
     /// What the running process of each node knows, and the requests that it has not answered.
     nodes: SortedMap<u64, ProcessState>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
@@ -50,7 +54,7 @@ pub struct AccessControl {
 #[derive(Clone, Default)]
 struct PolicyVersion {
     model: PolicyModel,
-    /// Position in `requested_changes` of the first change that may still take effect after this version.
+    /// Index in `requested_changes` of the first change that may still take effect after this version.
     first_undecided_change: usize,
 }
 
@@ -65,9 +69,26 @@ struct ProcessState {
     /// The nodes whose removal this node has applied.
     removed_nodes: BTreeSet<NodeId>,
     /// Unanswered requests of named clients and of removed nodes.
-    pending_requests: SortedMap<RequestId, PendingRequest>,
-    /// Why the node had to refuse each open request of an exchange. A later exchange may bring its response.
+    pending_requests: SortedMap<RequestId, TrackedRequest>,
+    /// Why the node has to refuse each unanswered partition request. Its response may be in the reply to a later exchange.
     exchange_denials: SortedMap<ExchangeRequestId, String>,
+}
+
+impl ProcessState {
+    /// Forgets the partition requests that the reply to an exchange answers. If the node has served any that it had to refuse,
+    /// returns the denial reason of the first.
+    fn take_exchange_denial(&mut self, request: &TrackedRequest, reply: &Reply) -> Option<String> {
+        let exchange_session = request.exchange_session?;
+        let mut first_denial = None;
+        for (tag, result) in &reply.exchanged()?.answers {
+            let key = ExchangeRequestId { caller: request.sender.principal, exchange_session, tag: *tag };
+            let denial_reason = self.exchange_denials.remove(&key);
+            if first_denial.is_none() && was_permitted(result) {
+                first_denial = denial_reason;
+            }
+        }
+        first_denial
+    }
 }
 
 /// Identifies one of the partition requests that a client sends together in an exchange.
@@ -78,16 +99,17 @@ struct ExchangeRequestId {
     tag: u64,
 }
 
+/// A request, with what is needed to check its reply.
 #[derive(Debug)]
-struct PendingRequest {
+struct TrackedRequest {
     sender: Sender,
     /// The permissions that it needs. An exchange needs one for each of its partition requests, in their order.
     permissions: Vec<Permission>,
-    /// The session in which it is proposed, if any.
+    /// The client session in which it is proposed, if any.
     session: Option<LogIndex>,
-    /// Whether it ends that session. A restricted client cannot end one without an owner.
+    /// Whether it ends `session`. A restricted client cannot end a session that has no owner.
     ends_session: bool,
-    /// The session of the exchange; `None` if the request is no exchange.
+    /// ID of the series of exchanges to which it belongs, which is unrelated to `session`. `None` if it is no exchange.
     exchange_session: Option<u64>,
     /// Whether it is checked at an index of the log: it is a proposal, or a query of the state machine.
     is_checked_at_index: bool,
@@ -99,24 +121,30 @@ struct PendingRequest {
 }
 
 impl AccessControl {
+    /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
         self.nodes.remove(&node);
     }
 
+    /// Records the indexes of `node` at the end of a step.
     pub fn on_drained(&mut self, node: u64, commit_index: LogIndex, applied_index: LogIndex) {
         let process = self.nodes.entry(node).or_default();
         process.commit_index = commit_index;
         process.applied_index = applied_index;
     }
 
-    /// Continues with the policy in the log of the only survivor.
+    /// Handles a forced recovery: the cluster continues with the policy on the disk of the only survivor.
     pub fn on_recovery(&mut self, durable: &Durable) {
         let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
         let mut model = self.policy_at(snapshot_index).model;
-        for change in durable.entries.iter().filter_map(|entry| Change::in_entry(entry.command()?)) {
-            model.apply(&change);
+        for entry in &durable.entries {
+            if let Some(command) = entry.command()
+                && let Some(change) = Change::in_entry(command)
+            {
+                model.apply(&change);
+            }
         }
-        // A backup may be from before an earlier recovery, so the history stays.
+        // The policy is appended to the history, which must stay: a later restore may use a backup from before this recovery.
         self.cluster_commit_index = self.cluster_commit_index.next();
         self.policy_history.insert(
             self.cluster_commit_index,
@@ -126,6 +154,7 @@ impl AccessControl {
         self.unconfirmed_successes = Default::default();
     }
 
+    /// Returns the policy after the entry at an index. The initial policy allows everything.
     fn policy_at(&self, index: LogIndex) -> PolicyVersion {
         self.policy_history
             .range(..=index)
@@ -144,7 +173,7 @@ impl AccessControl {
     ) -> Option<String> {
         let PolicyVersion { mut model, first_undecided_change } =
             self.policy_at(commit_index.min(self.cluster_commit_index));
-        for change in self.requested_changes[first_undecided_change..].iter() {
+        for change in &self.requested_changes[first_undecided_change..] {
             model.apply_permissively(change);
         }
         model.denial_reason(sender, permissions)
@@ -172,15 +201,16 @@ impl AccessControl {
     /// Call it before [`Self::on_output`], which forgets the request.
     pub(super) fn denies_records_by_suspension(&self, node: u64, output: &Output) -> bool {
         let Output::Reply { id, reply } = output else { return false };
-        let Some(pending) = self.nodes.get(&node).and_then(|process| process.pending_requests.get(id)) else {
-            return false;
-        };
-        pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME)
+        let Some(process) = self.nodes.get(&node) else { return false };
+        let Some(request) = process.pending_requests.get(id) else { return false };
+        request.is_from_programs()
             && has_denial(reply)
-            && self.may_be_suspended(pending.applied_index, &pending.sender.principal)
+            && self.may_be_suspended(request.applied_index, &request.sender.principal)
     }
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
+    ///
+    /// A session has no owner if it was opened before the cluster had access control.
     pub(super) fn refuses_ownerless_session(
         &self,
         index: LogIndex,
@@ -212,29 +242,33 @@ impl AccessControl {
         };
         let commit_index = process.commit_index;
         let is_repeated = process.pending_requests.contains_key(id);
-        let is_sender_removed = matches!(from, Caller::Node(other) if other.value() != node && process.removed_nodes.contains(other));
+        let is_sender_removed = if let Caller::Node(peer) = from {
+            peer.value() != node && process.removed_nodes.contains(peer)
+        } else {
+            false
+        };
         self.requested_changes.extend(Change::in_request(request));
         let is_checked = sender.principal.name().is_some() || is_sender_removed;
         if is_repeated || !is_checked {
             return;
         }
-        let mut pending =
-            PendingRequest { applied_index: process.applied_index, ..PendingRequest::of(sender, request) };
-        // The needs of a request with a log index are checked at that index, and those of an exchange one by one below.
-        let are_permissions_checked_later = pending.is_checked_at_index || pending.exchange_session.is_some();
-        let permissions: &[Permission] =
-            if are_permissions_checked_later { &[] } else { &pending.permissions };
-        pending.denial_reason = if !is_sender_removed {
-            self.denial_reason(commit_index, &sender, permissions)
-        } else if is_open_to_removed_nodes(request) {
-            None
+        let mut tracked = TrackedRequest::new(sender, request, process.applied_index);
+        tracked.denial_reason = if is_sender_removed {
+            if is_open_to_removed_nodes(request) {
+                None
+            } else {
+                Some(format!("{} is removed", sender.principal))
+            }
+        } else if tracked.is_checked_at_index || tracked.exchange_session.is_some() {
+            // Only revocations count here. The permissions are checked at the log index, or one by one below.
+            let no_permissions = [];
+            self.denial_reason(commit_index, &sender, &no_permissions)
         } else {
-            Some(format!("{} is removed", sender.principal))
+            self.denial_reason(commit_index, &sender, &tracked.permissions)
         };
-        if let Some(exchange_session) = pending.exchange_session {
-            for ((tag, ..), permission) in questions(request).into_iter().zip(&pending.permissions) {
-                let denial_reason =
-                    self.denial_reason(commit_index, &sender, core::slice::from_ref(permission));
+        if let Some(exchange_session) = tracked.exchange_session {
+            for ((tag, ..), permission) in questions(request).into_iter().zip(&tracked.permissions) {
+                let denial_reason = self.denial_reason(commit_index, &sender, &[*permission]);
                 let exchange_denials = &mut self.nodes.entry(node).or_default().exchange_denials;
                 let key = ExchangeRequestId { caller: sender.principal, exchange_session, tag };
                 match denial_reason {
@@ -243,7 +277,7 @@ impl AccessControl {
                 };
             }
         }
-        self.nodes.entry(node).or_default().pending_requests.insert(*id, pending);
+        self.nodes.entry(node).or_default().pending_requests.insert(*id, tracked);
     }
 
     /// Checks a reply against the permissions of its request.
@@ -255,62 +289,56 @@ impl AccessControl {
         }
         let Output::Reply { id, reply } = output else { return Ok(()) };
         let commit_index = process.commit_index;
-        let Some(pending) = process.pending_requests.remove(id) else { return Ok(()) };
-        // Why the node had to refuse the first partition request of the exchange that it has wrongly served.
-        let mut exchange_denial = None;
-        if let Some(exchange_session) = pending.exchange_session
-            && let Some(exchanged) = reply.exchanged()
-        {
-            for (tag, result) in &exchanged.answers {
-                let key = ExchangeRequestId { caller: pending.sender.principal, exchange_session, tag: *tag };
-                let denial_reason = process.exchange_denials.remove(&key);
-                if exchange_denial.is_none() && was_permitted(result) {
-                    exchange_denial = denial_reason;
-                }
-            }
-        }
+        let Some(request) = process.pending_requests.remove(id) else { return Ok(()) };
+        let exchange_denial = process.take_exchange_denial(&request, reply);
         let violation = |reason: String| {
             broken(Rule::Access, format!("node {node} answers {reply:?}, although {reason}"))
         };
-        // The programs also send what is malformed, and what only a later release understands.
-        let is_denied =
-            matches!(reply, Reply::Rejected(Rejection::Denied(reason)) if !reason.contains("cannot decode"));
-        let are_programs_denied = is_denied && pending.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME);
-        let ends_ownerless_session =
-            pending.ends_session && pending.session.is_some_and(|id| !self.session_owners.contains_key(&id));
-        if are_programs_denied
-            && !ends_ownerless_session
-            && !self.may_be_suspended(pending.applied_index, &pending.sender.principal)
-        {
+        if self.denies_programs_wrongly(&request, reply) {
             return violation("the client has the permission".to_owned());
         }
         if self.has_missed_entry || !is_success(reply) {
             return Ok(());
         }
         if has_records(reply)
-            && let Some(reason) = self.denial_reason(commit_index, &pending.sender, &[READ_TOPIC])
+            && let Some(reason) = self.denial_reason(commit_index, &request.sender, &[READ_TOPIC])
         {
             return violation(reason);
         }
-        if let Some(reason) = exchange_denial.or_else(|| pending.denial_reason.clone()) {
+        if let Some(reason) = exchange_denial.or_else(|| request.denial_reason.clone()) {
             return violation(reason);
         }
+        // A command (`Done`), a metadata command (`Ordered`) and a query (`Answer`) are also checked at their log index.
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
-        } else if pending.is_checked_at_index
+        } else if request.is_checked_at_index
             && let Reply::Answer { applied: applied_index, .. } = reply
         {
             *applied_index
         } else {
             return Ok(());
         };
-        self.unconfirmed_successes.entry(index).or_default().push(pending);
+        self.unconfirmed_successes.entry(index).or_default().push(request);
         self.check_committed_successes()
     }
 
-    /// Checks the next committed entry.
+    /// Returns whether a reply denies a request of the programs, although they have the permission.
+    fn denies_programs_wrongly(&self, request: &TrackedRequest, reply: &Reply) -> bool {
+        let Reply::Rejected(Rejection::Denied(reason)) = reply else { return false };
+        // The programs also send malformed requests, and requests that only a later release understands.
+        let is_undecodable = reason.contains("cannot decode");
+        let ends_ownerless_session = request.ends_session
+            && request.session.is_some_and(|session| !self.session_owners.contains_key(&session));
+        if !request.is_from_programs() || is_undecodable || ends_ownerless_session {
+            return false;
+        }
+        !self.may_be_suspended(request.applied_index, &request.sender.principal)
+    }
+
+    /// Checks the next committed entry. `content` is `None` if the checkers have not seen the entry.
     pub fn on_commit(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
         self.cluster_commit_index = self.cluster_commit_index.max(index);
+        // The log begins after `BIRTH`, which has no entry.
         if content.is_none() && index > BIRTH.index {
             self.has_missed_entry = true;
         }
@@ -319,41 +347,42 @@ impl AccessControl {
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
-            let PolicyVersion { mut model, first_undecided_change } = self.policy_at(index);
-            let position = self.requested_changes[first_undecided_change..]
-                .iter()
-                .position(|requested| *requested == change);
-            model.apply(&change);
-            // The change itself stays open, because a later copy of the same request may still be committed.
-            self.policy_history.insert(
-                index,
-                PolicyVersion {
-                    model,
-                    first_undecided_change: first_undecided_change + position.unwrap_or_default(),
-                },
-            );
+            self.record_policy_change(index, &change);
         }
-        match (caller_in(entry), command_in(entry)) {
+        let Some(caller) = caller_in(entry) else { return self.check_committed_successes() };
+        let is_tenant = caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME);
+        match command_in(entry) {
             // An entry with a caller and without a command opens a session.
-            (Some(caller), None) => _ = self.session_owners.insert(index, caller),
-            (Some(caller), Some((_, command)))
-                if caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME) =>
-            {
+            None => {
+                self.session_owners.insert(index, caller);
+            }
+            Some((_ticket, command)) if is_tenant => {
                 self.tenant_callers.insert(index, caller);
-                if let Some(reason) = self
-                    .policy_at(index)
-                    .model
-                    .denial_reason(&Sender::new(caller, None), &permissions_for_command(command))
-                {
+                let certificate = None;
+                let sender = Sender::new(caller, certificate);
+                let model = self.policy_at(index).model;
+                if let Some(reason) = model.denial_reason(&sender, &permissions_for_command(command)) {
                     return broken(
                         Rule::Access,
                         format!("the command at index {index} is committed, although {reason}"),
                     );
                 }
             }
-            (Some(_) | None, _) => {}
+            Some(_) => {}
         }
         self.check_committed_successes()
+    }
+
+    /// Adds the policy after a committed change to the history.
+    fn record_policy_change(&mut self, index: LogIndex, change: &Change) {
+        let mut version = self.policy_at(index);
+        version.model.apply(change);
+        // The changes before this one are decided. It stays undecided itself, because a retry may be committed again.
+        let undecided_changes = &self.requested_changes[version.first_undecided_change..];
+        if let Some(earlier_count) = undecided_changes.iter().position(|requested| requested == change) {
+            version.first_undecided_change += earlier_count;
+        }
+        self.policy_history.insert(index, version);
     }
 
     /// Checks the successful requests whose indexes are now known to be committed.
@@ -362,10 +391,10 @@ impl AccessControl {
             self.unconfirmed_successes.pop_first_if(|index, _| *index <= self.cluster_commit_index)
         {
             let model = self.policy_at(index).model;
-            for PendingRequest { sender, permissions, session, is_proposal, .. } in requests {
-                let owner = session.and_then(|session| self.session_owners.get(&session));
-                let caller = if is_proposal { self.tenant_callers.get(&index) } else { None };
-                let ownership_error = match owner.or(caller) {
+            for TrackedRequest { sender, permissions, session, is_proposal, .. } in requests {
+                let session_owner = session.and_then(|session| self.session_owners.get(&session));
+                let proposer = if is_proposal { self.tenant_callers.get(&index) } else { None };
+                let ownership_error = match session_owner.or(proposer) {
                     Some(principal) if *principal != sender.principal => {
                         Some(format!("the entry or its session belongs to {principal}"))
                     }
@@ -384,68 +413,79 @@ impl AccessControl {
     }
 }
 
-// Tenants have their grants for all topics or for none, so `ANY_TOPIC` stands for every topic.
-const READ_TOPIC: Permission = (Access::Read, Resource::Topic, ANY_TOPIC);
-const WRITE_TOPIC: Permission = (Access::Write, Resource::Topic, ANY_TOPIC);
-const PRODUCE_TO_TOPIC: Permission = (Access::Write, Resource::Produce, ANY_TOPIC);
+const READ_TOPIC: Permission =
+    Permission { access: Access::Read, resource: Resource::Topic, resource_name: ANY_TOPIC };
+const WRITE_TOPIC: Permission =
+    Permission { access: Access::Write, resource: Resource::Topic, resource_name: ANY_TOPIC };
+const PRODUCE_TO_TOPIC: Permission =
+    Permission { access: Access::Write, resource: Resource::Produce, resource_name: ANY_TOPIC };
 
-impl PendingRequest {
-    fn of(sender: Sender, request: &Request) -> PendingRequest {
-        let permission_for = |question: &Question| {
-            if matches!(question, Question::Delete(_)) {
-                WRITE_TOPIC
-            } else if matches!(question, Question::Admits(..))
-                || matches!(question.plain(), PartitionRequest::Produce(_))
-            {
-                PRODUCE_TO_TOPIC
-            } else {
-                READ_TOPIC
-            }
-        };
-        let mut session = None;
+impl TrackedRequest {
+    fn new(sender: Sender, request: &Request, applied_index: LogIndex) -> TrackedRequest {
+        let permissions = permissions_for_request(request);
         let is_proposal = matches!(request, Request::Propose(_));
-        let (permissions, is_checked_at_index) = if let Request::Propose(proposal) = request {
-            if let Proposal::Once { ticket, .. } = proposal {
-                session = Some(ticket.session);
-            }
-            let configures_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
-            let permissions = match proposal.command() {
-                Some(command) => permissions_for_command(command),
-                None if configures_topic => vec![WRITE_TOPIC],
-                None => Vec::new(),
-            };
-            (permissions, true)
-        } else if request.is_of_records() {
-            (questions(request).iter().map(|(.., question)| permission_for(question)).collect(), false)
-        } else if let Request::Query { query } | Request::QueryStale { query } = request {
-            let permissions = permissions_for_query(query);
-            let reads_state = !permissions.is_empty();
-            (permissions, reads_state)
-        } else {
-            (Vec::new(), false)
-        };
-        PendingRequest {
+        let is_query = matches!(request, Request::Query { .. } | Request::QueryStale { .. });
+        let reads_keys = is_query && !request.is_of_records() && !permissions.is_empty();
+        let ticket =
+            if let Request::Propose(Proposal::Once { ticket, .. }) = request { Some(ticket) } else { None };
+        TrackedRequest {
             sender,
             permissions,
-            session,
-            ends_session: matches!(request, Request::Propose(Proposal::Once { ticket, .. }) if ticket.number == Ticket::END),
+            session: ticket.map(|ticket| ticket.session),
+            ends_session: ticket.is_some_and(|ticket| ticket.number == Ticket::END),
             exchange_session: request.exchange().map(|exchange| exchange.session),
-            is_checked_at_index,
+            is_checked_at_index: is_proposal || reads_keys,
             is_proposal,
             denial_reason: None,
-            applied_index: LogIndex::default(),
+            applied_index,
         }
+    }
+
+    fn is_from_programs(&self) -> bool {
+        self.sender.principal.name() == Some(PROGRAMS_CLIENT_NAME)
+    }
+}
+
+fn permissions_for_request(request: &Request) -> Vec<Permission> {
+    if let Request::Propose(proposal) = request {
+        if let Some(command) = proposal.command() {
+            permissions_for_command(command)
+        } else if let Proposal::Metadata(command) = proposal
+            && let Command::ConfigureTopic { .. } = **command
+        {
+            vec![WRITE_TOPIC]
+        } else {
+            Vec::new()
+        }
+    } else if request.is_of_records() {
+        questions(request).iter().map(|(.., question)| permission_for_partition_request(question)).collect()
+    } else if let Request::Query { query } | Request::QueryStale { query } = request {
+        permissions_for_query(query)
+    } else {
+        Vec::new()
+    }
+}
+
+fn permission_for_partition_request(question: &Question) -> Permission {
+    let is_dry_run_of_produce = matches!(question, Question::Admits(..));
+    if matches!(question, Question::Delete(_)) {
+        WRITE_TOPIC
+    } else if is_dry_run_of_produce || matches!(question.plain(), PartitionRequest::Produce(_)) {
+        PRODUCE_TO_TOPIC
+    } else {
+        READ_TOPIC
     }
 }
 
 /// Returns whether a request asks for the members or the lineage, which even a removed node may do.
 fn is_open_to_removed_nodes(request: &Request) -> bool {
-    /// The node query for the lineage: the prefix of all node queries, and the tag of this one.
-    const LINEAGE: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x15";
-    *request == Request::Members || matches!(request, Request::QueryStale { query } if query[..] == *LINEAGE)
+    /// The encoded query for the lineage: the prefix of all queries that the node itself answers, and the tag of this one.
+    const LINEAGE_QUERY: &[u8] = b"\x00\xf1node query\x9c\x41\xe7\x5a\x15";
+    *request == Request::Members
+        || matches!(request, Request::QueryStale { query } if query[..] == *LINEAGE_QUERY)
 }
 
-/// Returns the results of the questions that a reply answers.
+/// Returns the results in the reply to a single partition request (`Told`) or to an exchange, and `None` for any other reply.
 fn partition_results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> {
     if let Reply::Told(result) = reply {
         return Some(vec![result.clone()]);
@@ -455,13 +495,14 @@ fn partition_results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionReques
 
 /// Returns whether a request has passed the access checks.
 fn is_success(reply: &Reply) -> bool {
-    match (partition_results(reply), reply) {
-        (Some(results), _) => results.iter().any(was_permitted),
-        (None, Reply::Ordered { answer, .. }) => {
-            !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)))
-        }
-        (None, _) => !matches!(reply, Reply::Rejected(_) | Reply::Unknown | Reply::Expired),
+    if let Some(results) = partition_results(reply) {
+        return results.iter().any(was_permitted);
     }
+    if let Reply::Ordered { answer, .. } = reply {
+        // These refusals of a metadata command do not show that it was permitted.
+        return !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)));
+    }
+    !matches!(reply, Reply::Rejected(_) | Reply::Unknown | Reply::Expired)
 }
 
 /// Returns whether a partition request has passed the access checks. Tenants write only invalid batches, so that they change no

@@ -108,7 +108,7 @@ impl Checkers {
         let verdict = self.replayed_log.on_commit(at);
         self.record_verdict(verdict);
         if let Some(content) = content {
-            self.advance_model(Entry { at, unapplied_content: content });
+            self.advance_model(Entry { at, content });
         }
         if let Some((ordered, state)) = self.replayed_log.take_metadata_command() {
             self.records.record_losses(&ordered.deltas);
