@@ -13,9 +13,10 @@ use crate::cluster_state::directory::AddressConflict;
 pub struct MachineStatus {
     /// The name of the state machine, and the versions that this node's binary supports.
     pub rules: Rules,
-    /// The name and the active version with which the cluster applies commands, or `None` if the log has recorded none.
+    /// The name and the active version of the state machine, with which the whole cluster applies commands. `None` if the log has
+    /// recorded none.
     pub in_force: Option<RulesInForce>,
-    /// On the leader, the members that must support the next version before the leader activates it.
+    /// The members whose missing support keeps the leader from activating the next version. Only the leader reports them.
     pub waits_for: Vec<NodeId>,
     /// The first divergence that this node has detected between its state machine and another node's.
     pub difference: Option<Difference>,
@@ -42,17 +43,17 @@ pub struct MachineStatus {
 pub struct Difference {
     /// The node that detected the divergence.
     pub node: NodeId,
-    /// The oldest and latest state machine versions that this node's binary supports.
+    /// The oldest and latest state machine versions that the binary of `node` supports.
     pub supports: (u16, u16),
-    /// The node that it compared itself with: a leader, or a member of a quorum that contradicts it.
+    /// The node whose results differ from those of `node`. It is a leader, or else a member of a quorum that contradicts `node`.
     pub leader: NodeId,
-    /// The oldest and latest state machine versions that the other node's binary supports.
+    /// The oldest and latest state machine versions that the binary of `leader` supports.
     pub leader_supports: (u16, u16),
     /// The version that was active when the node detected the divergence.
     pub version: u16,
-    /// The index after which a command produced different answers, if that is known.
+    /// Exclusive lower bound on the index of the command that produced different answers, if one is known.
     pub after: Option<LogIndex>,
-    /// Index up to which the nodes were compared.
+    /// Index of the last entry that the comparison covers.
     pub until: LogIndex,
 }
 
@@ -63,6 +64,7 @@ fn describe_index_range(after: Option<LogIndex>, until: LogIndex) -> String {
     }
 }
 
-fn describe_versions((oldest, latest): (u16, u16)) -> String {
+fn describe_versions(supported_versions: (u16, u16)) -> String {
+    let (oldest, latest) = supported_versions;
     if oldest == latest { format!("version {latest}") } else { format!("versions {oldest} to {latest}") }
 }

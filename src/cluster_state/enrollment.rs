@@ -18,13 +18,19 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 
-/// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
-const TOKENS_OR_ADMISSIONS_MAX: usize = 64;
-/// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
-const RETENTION_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Maximum number of valid tokens. Further ones are rejected.
+const VALID_TOKENS_MAX: usize = 64;
+/// Maximum number of open admissions. Further joining nodes are rejected.
+const OPEN_ADMISSIONS_MAX: usize = 64;
+/// How long an admission stays open.
+const ADMISSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long an expired or revoked token is remembered, in order to report why it is invalid.
+const EXPIRED_TOKEN_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Number of bytes of its public key that identify a token.
+/// Number of leading bytes of a token's public key that form its ID.
 const TOKEN_ID_BYTES: usize = 4;
+/// Length of a token's ID in hexadecimal.
+const TOKEN_ID_DIGITS: usize = 2 * TOKEN_ID_BYTES;
 
 /// An Ed25519 public key.
 pub(crate) type PublicKey = [u8; 32];
@@ -42,7 +48,7 @@ pub(crate) struct Enrollment {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct JoinToken {
-    /// The CA that the token pins.
+    /// The CA that the token pins: the only one that the joining node trusts.
     authority: AuthorityHash,
     /// Cluster time of the expiry, as a duration since bootstrap. All other times in this file have the same origin.
     expires_at: Duration,
@@ -74,22 +80,23 @@ pub(crate) struct Admission {
     expires_at: Duration,
 }
 
-/// A change, as an entry of the log.
+/// A change of the [`Enrollment`], as an entry of the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Change {
     /// Creates a token with this public key, which admits `uses` nodes and pins the CA `authority`.
     Create { key: PublicKey, authority: AuthorityHash, uses: u32, lifetime: Duration },
     /// Revokes the token with this ID.
     Revoke(String),
-    /// Uses the token of a joining node once, and opens an admission under this ID.
+    /// Uses the token of a joining node once, and opens an admission that assigns it this node ID.
     Admit(NodeId, JoiningNode),
     /// Stores the certificate of an admitted node.
     Certify(NodeId, Vec<u8>),
     /// Removes the admission of a node.
     Close(NodeId),
-    /// Only records the cluster time in the log, so that a restart, which resumes from the logged time, prolongs no token.
+    /// Only records the cluster time in the log. A restarted cluster resumes from the last logged time, so without these
+    /// entries a restart would extend the lifetime of tokens.
     Tick,
-    /// Corrects an admission, and keeps it open for another day. Needs feature level 5.
+    /// Replaces the details of the joining node in an admission, and restarts its lifetime. Needs feature level 5.
     Amend(NodeId, JoiningNode),
 }
 
@@ -104,7 +111,7 @@ pub(crate) enum EnrollmentRequest {
     Tokens,
     /// Asks any node for the admissions without a certificate.
     Uncertified,
-    /// Asks the node of the same process whether the token is valid, and which member the joining node would replace.
+    /// Asks the local node whether the token is valid, and which member the joining node would replace.
     Preview(JoiningNode),
     /// Like `Admit`, with the token's signature of [`JoiningNode::statement`]. Follows [`EnrollmentResponse::NeedsProof`].
     AdmitProved(JoiningNode, Vec<u8>),
@@ -112,10 +119,12 @@ pub(crate) enum EnrollmentRequest {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum EnrollmentResponse {
+    /// The request is not complete yet, and the caller must repeat it.
     Pending,
+    /// The change is applied.
     Done,
     Refused(JoinRefusal),
-    /// The ID and the certificate of a joining node, with the addresses of the members.
+    /// The ID of the joining node, its certificate once that is signed, and the addresses of the members.
     Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
@@ -140,7 +149,7 @@ pub(crate) struct ReplacedMember {
 pub struct PendingJoin {
     /// The ID that the cluster has assigned to the node.
     pub node: NodeId,
-    /// The address with which it has applied.
+    /// The address that the node gave in its request to join.
     pub address: PeerName,
     /// The former members that it replaces.
     pub replaces: Vec<NodeId>,
@@ -156,7 +165,7 @@ pub enum JoinStage {
     Certificate,
     /// The node has its certificate, and has not reached the leader yet.
     Start,
-    /// The node is a member, and so is a node that it replaces.
+    /// The node is a member, and waits for the removal of a member that it replaces.
     Retirement,
     /// The replicas of the former members are moving.
     Replicas,
@@ -165,7 +174,9 @@ pub enum JoinStage {
 impl fmt::Display for PendingJoin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} at {}", self.node, self.address)?;
-        self.replaces.iter().try_for_each(|former_member| write!(f, ", replacing node {former_member},"))?;
+        for former_member in &self.replaces {
+            write!(f, ", replacing node {former_member},")?;
+        }
         f.write_str(match self.stage {
             JoinStage::Certificate => " waits for its certificate",
             JoinStage::Start => " has not started yet, or does not reach the leader",
@@ -183,7 +194,7 @@ pub struct TokenStatus {
     pub id: String,
     /// Seconds until the token expires, or 0 if it has expired or was revoked.
     pub seconds_left: u64,
-    /// Number of unused admissions.
+    /// Number of further nodes that the token can admit.
     pub uses_left: u32,
     /// Nodes that the token has admitted.
     pub admitted: Vec<NodeId>,
@@ -243,7 +254,7 @@ pub(crate) fn token_id(token_key: &PublicKey) -> String {
 /// Returns a token ID in a form that is safe to show. Text that is longer than a hexadecimal ID is hidden, because it may be a
 /// whole token with its secret.
 pub(crate) fn displayable_id(id: &str) -> String {
-    if id.len() <= 2 * TOKEN_ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
+    if id.len() <= TOKEN_ID_DIGITS { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
 }
 
 impl JoinToken {
@@ -253,13 +264,15 @@ impl JoinToken {
 }
 
 impl JoiningNode {
-    /// Returns what the joining node signs with the token. The signature admits no other key, address or predecessor.
+    /// Returns the message that the joining node signs with the token's private key. It contains all fields, so the
+    /// signature cannot be reused with another key, address or replaced member.
     #[cfg(feature = "quic-base")]
     pub(crate) fn statement(&self) -> Vec<u8> {
         crate::base::codec::encode(&("rivven-cluster admission", self))
     }
 
-    /// Checks that a holder of the token has signed the statement. Only the QUIC transport can join by token.
+    /// Returns whether `signature` is the token's signature of the node's statement. Joining by token needs the QUIC
+    /// transport, so a build without it accepts no signature.
     pub(crate) fn is_proved_by(&self, signature: &[u8]) -> bool {
         cfg_select! {
             feature = "quic-base" => {
@@ -277,16 +290,16 @@ impl JoiningNode {
 impl Admission {
     /// Returns whether less than half of the admission's lifetime is left.
     pub(crate) fn expires_soon(&self, now: Duration) -> bool {
-        self.expires_at < now.saturating_add(RETENTION_TIME / 2)
+        self.expires_at < now.saturating_add(ADMISSION_LIFETIME / 2)
     }
 }
 
 impl Enrollment {
-    /// Returns whether a change would have an effect.
+    /// Returns whether applying a change would have an effect, or the reason why the change is refused.
     pub(crate) fn would_have_effect(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
         match change {
             Change::Create { key: token_key, .. } if self.tokens.contains_key(token_key) => Ok(false),
-            Change::Create { .. } if self.valid_token_expiries(now).count() >= TOKENS_OR_ADMISSIONS_MAX => {
+            Change::Create { .. } if self.valid_token_expiries(now).count() >= VALID_TOKENS_MAX => {
                 Err(JoinRefusal::Full)
             }
             Change::Create { .. } | Change::Tick => Ok(true),
@@ -310,10 +323,10 @@ impl Enrollment {
                 Ok(self.admissions.get(node).is_some_and(|admission| admission.certificate.is_none()))
             }
             Change::Close(node) => Ok(self.admissions.contains_key(node)),
-            Change::Amend(node, joiner) => Ok(self
-                .admissions
-                .get(node)
-                .is_some_and(|admission| admission.joiner != *joiner || admission.expires_soon(now))),
+            Change::Amend(node, joiner) => {
+                let Some(admission) = self.admissions.get(node) else { return Ok(false) };
+                Ok(admission.joiner != *joiner || admission.expires_soon(now))
+            }
         }
     }
 
@@ -324,15 +337,16 @@ impl Enrollment {
             Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(token_key))),
             Some(token) if token.expires_at <= now => Err(JoinRefusal::Expired(token_id(token_key))),
             Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(token_key))),
-            Some(_) if self.admissions.len() >= TOKENS_OR_ADMISSIONS_MAX => Err(JoinRefusal::Full),
+            Some(_) if self.admissions.len() >= OPEN_ADMISSIONS_MAX => Err(JoinRefusal::Full),
             Some(_) => Ok(()),
         }
     }
 
+    /// Discards what has expired, and then applies a change unless it is refused or redundant.
     pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
-        self.tokens.retain(|_, token| now < token.expires_at.saturating_add(RETENTION_TIME));
+        self.tokens.retain(|_, token| now < token.expires_at.saturating_add(EXPIRED_TOKEN_RETENTION));
         self.admissions.retain(|_, admission| now < admission.expires_at);
-        if self.would_have_effect(now, change) != Ok(true) {
+        if let Ok(false) | Err(_) = self.would_have_effect(now, change) {
             return;
         }
         match change.clone() {
@@ -350,6 +364,7 @@ impl Enrollment {
                 {
                     token.is_revoked = true;
                     token.expires_at = now;
+                    // Cancel the token's admissions that have no certificate yet.
                     self.admissions.retain(|_, admission| {
                         admission.joiner.token != *token_key || admission.certificate.is_some()
                     });
@@ -360,7 +375,7 @@ impl Enrollment {
                 token.uses_left -= 1;
                 token.admitted.push(node);
                 let authority = token.authority;
-                let expires_at = now.saturating_add(RETENTION_TIME);
+                let expires_at = now.saturating_add(ADMISSION_LIFETIME);
                 self.admissions.insert(node, Admission { joiner, authority, certificate: None, expires_at });
                 self.last = Some(node);
             }
@@ -376,13 +391,14 @@ impl Enrollment {
             Change::Amend(node, joiner) => {
                 if let Some(admission) = self.admissions.get_mut(&node) {
                     admission.joiner = joiner;
-                    admission.expires_at = now.saturating_add(RETENTION_TIME);
+                    admission.expires_at = now.saturating_add(ADMISSION_LIFETIME);
                 }
             }
         }
     }
 
-    /// Discards all tokens and admissions after a forced recovery, which may have lost a revocation.
+    /// Discards all tokens and admissions after a forced recovery, which may have lost a revocation. The highest assigned
+    /// node ID is kept, so that no ID is reused.
     pub(crate) fn clear(&mut self) {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
@@ -394,26 +410,27 @@ impl Enrollment {
     /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
     /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        // Following only lower IDs ensures that the chain ends.
-        let predecessor_of = |node: &NodeId| {
-            self.admissions.get(node)?.joiner.replaces.filter(|former_member| former_member < node)
+        let predecessor_of = |successor: &NodeId| {
+            let predecessor = self.admissions.get(successor)?.joiner.replaces?;
+            // Following only lower IDs ensures that the chain ends.
+            (predecessor < *successor).then_some(predecessor)
         };
         core::iter::successors(predecessor_of(&node), predecessor_of)
     }
 
-    /// Returns the times at which the tokens expire that are valid at `now`.
+    /// Iterates over the expiry times of the tokens that are valid at `now`.
     pub(crate) fn valid_token_expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
         self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires_at)
     }
 
     pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
-        let status_of = |(token_key, token): (_, &JoinToken)| TokenStatus {
+        let statuses = self.tokens.iter().map(|(token_key, token)| TokenStatus {
             id: token_id(token_key),
             seconds_left: token.expires_at.saturating_sub(now).as_secs(),
             uses_left: token.uses_left,
             admitted: token.admitted.clone(),
-        };
-        self.tokens.iter().map(status_of).collect()
+        });
+        statuses.collect()
     }
 
     /// Returns the ID of each token, with the CA that it pins.

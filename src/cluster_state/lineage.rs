@@ -1,12 +1,16 @@
-//! The lineage of a cluster, which tells it from every other one with the same name, CA and node IDs.
+//! The lineage of a cluster, which distinguishes it from every other cluster with the same name, CA and node IDs.
 //!
 //! ```text
 //!   bootstrap ─► (ID, first generation) ─┬─ recover, restore ──────► (the same ID, a later generation)
 //!                                        └─ with --independent ────► (another ID, a later generation)
 //! ```
 //!
-//! A generation is the wall-clock time of its recovery and a random number. So the generations of a cluster are unique and
-//! totally ordered, even if two survivors are recovered, or one backup is restored twice.
+//! A *generation* is a recovery epoch: the wall-clock time of a forced recovery or restore, and a random number. So the
+//! generations of a cluster are unique and totally ordered, even if two surviving nodes are recovered, or one backup is
+//! restored twice.
+//!
+//! A recovery also makes the log index *leap*: it skips ahead to the wall-clock time multiplied by [`INDEXES_PER_SECOND`],
+//! which the lost log cannot have reached. The time of the last recovery can therefore be estimated from any later index.
 
 use core::fmt;
 use core::str::FromStr;
@@ -21,17 +25,21 @@ use crate::base::sorted_map::SortedMap;
 use crate::cluster_state::time::ClusterTime;
 use crate::raft::MEMBERS_MAX;
 
-/// Maximum number of generations in a [`Coexistence`]. The earliest one makes room for another.
+/// Maximum number of generations in a [`Coexistence`]. When it is full, the earliest generation is dropped.
 const COEXISTING_GENERATIONS_MAX: usize = 64;
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 pub(crate) const INDEXES_PER_SECOND: u64 = 1 << 20;
-/// A recovery makes the index and the term leap beyond any that the lost log can have, by at least this many seconds of
-/// growth. No log reaches that index without a recovery.
+/// Minimum distance by which a recovery makes the index and the term leap, in seconds of growth at their maximum rates. No
+/// log grows that far without a recovery.
 pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
 const NODE_IDS_PER_SECOND_MAX: u64 = 10;
-/// Cluster time for which the survivor of a recovery dials the former members.
+/// How long the survivor of a recovery keeps dialing the former members, in cluster time.
 const FORMER_MEMBER_DIAL_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The `seconds` of the generation that a bootstrap begins.
+const BOOTSTRAP_SECONDS: u64 = 0;
+/// Width of a cluster ID. It is less than 64 bits, so that the ID fits into the position of a consumer.
+const CLUSTER_ID_BITS: u32 = 48;
 
 /// The identity of a cluster: a random ID, and a generation that each recovery and restore raises.
 ///
@@ -46,24 +54,25 @@ pub struct Lineage {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Generation {
-    /// Wall-clock time of the recovery or restore, in seconds since 1970. It is 0 in the generation of the bootstrap.
+    /// Wall-clock time of the recovery or restore, in seconds since 1970. [`BOOTSTRAP_SECONDS`] if there was none.
     seconds: u64,
     /// Random number that distinguishes generations of the same second.
     nonce: u32,
 }
 
-/// A text is not a [`Lineage`].
+/// The error of parsing a string that is not a [`Lineage`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("this is not the lineage of a cluster: copy the one that `status` shows")]
 #[non_exhaustive]
 pub struct LineageError;
 
-/// How a generation began. If an operator runs both `recover` and `restore` before the node starts, the greater variant counts.
+/// How a generation began. If an operator runs both `recover` and `restore` before the node starts, the variant that is
+/// declared later wins.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum Origin {
     Bootstrap,
     Recovery,
-    /// A restore, which may be a drill, or a loss before the cluster had a lineage.
+    /// A restore of a backup, which may be only a drill. A recovery from before the cluster had a lineage also counts as one.
     Restore,
 }
 
@@ -75,7 +84,7 @@ pub(crate) struct GenerationInfo {
     pub(crate) forced_recovery: Option<ForcedRecovery>,
 }
 
-/// The nodes that the last recovery or restore has left behind.
+/// The record of the last recovery or restore, with the members that it has removed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct ForcedRecovery {
     /// The node from whose data the cluster was recovered.
@@ -84,12 +93,12 @@ pub(crate) struct ForcedRecovery {
     at: ClusterTime,
     /// The other members at that time, with their addresses.
     pub(crate) former_members: SortedMap<NodeId, PeerName>,
-    /// Highest ID that the lost log may have assigned, if the cluster assigns IDs itself.
+    /// Highest node ID that the lost log may have assigned, if the cluster assigns IDs itself.
     pub(crate) last_assigned: Option<NodeId>,
 }
 
 /// The record of split brains: later generations of this cluster, each with the members of this generation that have run at the
-/// same time as it, and whose places it therefore cannot take.
+/// same time as it. Such a generation is only a copy of those members, so it cannot supersede them.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Coexistence(SortedMap<Generation, BTreeSet<NodeId>>);
 
@@ -116,7 +125,7 @@ pub(crate) struct Succession {
 pub struct Superseded {
     /// The lineage of the cluster that has taken over.
     pub by: Lineage,
-    /// The node that has reported it.
+    /// The node that has reported that lineage.
     pub witness: NodeId,
 }
 
@@ -143,7 +152,7 @@ impl Lineage {
 
     /// Returns whether this is a cluster that `--independent` has made: it has another ID, and did not begin with a bootstrap.
     pub(crate) fn is_independent_of(&self, own_lineage: &Lineage) -> bool {
-        let began_with_bootstrap = self.generation.seconds == 0;
+        let began_with_bootstrap = self.generation.seconds == BOOTSTRAP_SECONDS;
         self.cluster != own_lineage.cluster && !began_with_bootstrap
     }
 }
@@ -182,7 +191,7 @@ impl Coexistence {
         self.0.is_empty()
     }
 
-    /// Iterates over the members that have run beside a generation.
+    /// Iterates over the members that have run at the same time as `generation`.
     pub(crate) fn members_beside(&self, generation: Generation) -> impl Iterator<Item = NodeId> {
         static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
         self.0.get(&generation).unwrap_or(&NO_MEMBERS).iter().copied()
@@ -199,21 +208,24 @@ impl Coexistence {
 impl GenerationInfo {
     /// Returns the first recorded generation of a cluster, which the entry at `index` begins.
     ///
-    /// An earlier recovery has left no record, but it shows in an index that has leapt.
+    /// A recovery before that entry has left no record, so it is detected by the leap of the index.
     pub(super) fn starting_at(index: LogIndex) -> GenerationInfo {
-        let recovery_seconds = recovery_seconds_from_index(index);
-        GenerationInfo {
-            generation: Generation { seconds: recovery_seconds.unwrap_or_default(), nonce: 0 },
-            origin: if recovery_seconds.is_some() { Origin::Restore } else { Origin::Bootstrap },
-            forced_recovery: None,
-        }
+        let (origin, seconds) = match recovery_seconds_from_index(index) {
+            Some(recovery_seconds) => (Origin::Restore, recovery_seconds),
+            None => (Origin::Bootstrap, BOOTSTRAP_SECONDS),
+        };
+        GenerationInfo { generation: Generation { seconds, nonce: 0 }, origin, forced_recovery: None }
     }
 
-    /// Returns the generation of a log that continues at `index`.
+    /// Returns the generation that a recovery begins if the log continues at `index`. It is later than every known
+    /// generation, even if the wall clock is behind.
     pub(super) fn next_generation(&self, index: LogIndex, succession: &Succession, nonce: u32) -> Generation {
-        let latest_known_seconds = self.generation.max(succession.after).seconds;
-        let recovery_seconds = recovery_seconds_from_index(index).unwrap_or_default();
-        Generation { seconds: latest_known_seconds.saturating_add(1).max(recovery_seconds), nonce }
+        let latest_known_generation = self.generation.max(succession.after);
+        let mut seconds = latest_known_generation.seconds.saturating_add(1);
+        if let Some(recovery_seconds) = recovery_seconds_from_index(index) {
+            seconds = seconds.max(recovery_seconds);
+        }
+        Generation { seconds, nonce }
     }
 }
 
@@ -227,6 +239,7 @@ impl ForcedRecovery {
         last_assigned: Option<NodeId>,
     ) -> ForcedRecovery {
         if let Some(earlier_recovery) = earlier_recovery {
+            // At most `MEMBERS_MAX` are inherited: those with the highest IDs.
             let excess_count = earlier_recovery.former_members.len().saturating_sub(MEMBERS_MAX);
             former_members.extend(earlier_recovery.former_members.into_iter().skip(excess_count));
         }
@@ -234,15 +247,15 @@ impl ForcedRecovery {
         ForcedRecovery { survivor, at, former_members, last_assigned }
     }
 
-    /// Returns the addresses at which `node` looks for former members.
+    /// Returns the addresses of the former members if `node` is the survivor and the recovery is recent, and otherwise none.
     pub(crate) fn addresses_to_dial(
         &self,
         node: NodeId,
         now: ClusterTime,
     ) -> impl Iterator<Item = &PeerName> {
-        let is_searching = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
+        let should_dial = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
         let addresses: Vec<&PeerName> =
-            if is_searching { self.former_members.values().collect() } else { Vec::new() };
+            if should_dial { self.former_members.values().collect() } else { Vec::new() };
         addresses.into_iter()
     }
 }
@@ -259,18 +272,19 @@ impl Succession {
     }
 }
 
-/// Draws the ID of a cluster. It has 48 bits, so that the position of a consumer has room for it.
 pub(crate) fn random_cluster_id(seed: Seed) -> ClusterId {
-    ClusterId::new(seed.stream("cluster id", 0).draw() >> 16)
+    let random_bits = seed.stream("cluster id", 0).draw();
+    ClusterId::new(random_bits >> (u64::BITS - CLUSTER_ID_BITS))
 }
 
-/// Returns the highest node ID that a lost log may have assigned, if the log at `index` continues after a loss.
+/// Returns the highest node ID that the log before the last recovery may have assigned. `None` if `index`, an index of the
+/// current log, shows no recovery.
 pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
-    NodeId::new(recovery_seconds_from_index(index)? * NODE_IDS_PER_SECOND_MAX)
+    let recovery_seconds = recovery_seconds_from_index(index)?;
+    NodeId::new(recovery_seconds * NODE_IDS_PER_SECOND_MAX)
 }
 
-/// Returns the time of the last recovery in seconds since 1970, as estimated from an index of the log. A recovery makes the index
-/// leap to at least its time multiplied by [`INDEXES_PER_SECOND`]. `None` if the index is too low to follow a recovery.
+/// Estimates the time of the last recovery from a log index, in seconds since 1970. `None` if the index is too low to have leapt.
 fn recovery_seconds_from_index(index: LogIndex) -> Option<u64> {
     let seconds = index.value() / INDEXES_PER_SECOND;
     (seconds >= LEAP_SECONDS_MIN).then_some(seconds)

@@ -23,6 +23,9 @@
 //!   Damaged ──a peer belongs to a cluster─────────────┘
 //! ```
 //!
+//! A cluster is identified by its initial voters, so a variable called `cluster` is a [`VoterSet`]. The messages call a node's
+//! state its `standing`, and an address is a [`PeerName`].
+//!
 //! A node becomes `Formed` only after all voters have pledged the same set, and a pledge is never withdrawn. A `Formed`
 //! node therefore knows that every voter once persisted a pledge. If a `Fresh` node finds a cluster that counts it
 //! among its initial voters, it must have lost its disk, and it is rejected.
@@ -34,8 +37,9 @@
 //!
 //! # A founding record
 //!
-//! `init` writes the state `Pledged({1})` into the new store, before the node ever starts. A node that is restricted to such a
-//! [record](Founding) never pledges itself, so it bootstraps no cluster after it has lost its disk, whoever it can reach.
+//! The `init` command writes a *founding record* into the new store before the node ever starts: the state `Pledged`, with
+//! node 1 as the only voter. A node that is [restricted](Founding) to such a record never pledges on its own, so it cannot
+//! bootstrap a second cluster after it has lost its disk.
 //!
 //! # A node without peers or record
 //!
@@ -93,7 +97,8 @@ pub const LISTENING_TIME: Duration = Duration::from_millis(2500);
 pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
 /// Lateness of a timer above which the process counts as paused.
 const TIMER_LATENESS_MAX: Duration = Duration::from_millis(250);
-/// Number of pauses that restart the wait. Further ones do not, so that a host that is always slow still bootstraps.
+/// Number of pauses that restart the wait for an existing cluster. Further ones do not, so that a host that is always slow
+/// still bootstraps.
 const PAUSES_MAX: u8 = 8;
 /// Interval between two greetings to a peer.
 const GREETING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
@@ -188,11 +193,11 @@ pub enum Output {
 /// Progress of a node without peers in verifying that its advertised address leads to itself.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum AddressProof {
-    /// The node does not have to prove it.
+    /// The node does not have to verify its address.
     Assumed,
-    /// The node has not reached itself there yet.
+    /// The node has not reached itself at its address yet. `has_failed` is set once an attempt has failed.
     Unproved { has_failed: bool },
-    /// The node has reached itself there.
+    /// The node has reached itself at its address.
     Proved,
 }
 
@@ -220,11 +225,13 @@ pub struct Formation {
     identified_peers: SortedMap<PeerName, NodeId>,
     /// Last report of each identified peer.
     reports: SortedMap<NodeId, PeerReport>,
-    /// A cluster member that has contacted this node without being a listed peer, and the initial voters of its cluster. It
-    /// must know this node from before. `None` if there was no such contact.
+    /// The last cluster member that has reported its state without being a listed peer, and the initial voters of its
+    /// cluster. Such a member can only know this node's address from an earlier membership.
     claimed_by: Option<(NodeId, VoterSet)>,
-    /// The last node that sent this fresh node a message for cluster members. Such a message does not name the cluster.
+    /// The last node that has treated this fresh node as a member, by sending it a message that is meant for members. Unlike
+    /// `claimed_by`, this does not identify the sender's cluster.
     addressed_by: Option<NodeId>,
+    /// Whether this node has verified that `address` leads to itself.
     own_address: AddressProof,
     /// Whether a fresh node may pledge to bootstrap a cluster.
     may_pledge: bool,
@@ -234,7 +241,7 @@ pub struct Formation {
     listening_time: Duration,
     /// End of the wait for members of an earlier cluster.
     listening_deadline: Instant,
-    /// Number of process pauses that may still postpone `listening_deadline`.
+    /// Number of process pauses that may still postpone `listening_deadline`. It is 0 until the detection of pauses is enabled.
     pauses_left: u8,
     /// Last reported reason why the node cannot bootstrap or join. `None` if nothing prevents it.
     refusal: Option<Refusal>,
@@ -294,6 +301,7 @@ impl Formation {
     /// Reports again why the node cannot form a cluster, if an earlier process was rejected because its disk was
     /// empty.
     fn repeat_earlier_refusal(&mut self) {
+        // An initial voter joins its own cluster only to repair a damaged disk, or because its disk was wiped.
         if let FormationState::Joining { cluster: their_voters, repairs: false, .. } = &self.state
             && their_voters.contains(self.id)
         {
@@ -335,7 +343,7 @@ impl Formation {
         matches!(self.own_address, AddressProof::Unproved { .. }) && self.state == FormationState::Fresh
     }
 
-    /// Reports that an attempt to connect to `name` failed.
+    /// Reports that an attempt to connect to the address `name` failed.
     pub fn note_unreached(&mut self, now: Instant, name: &PeerName) {
         self.set_time(now);
         if self.proves_address() && *name == self.address {
@@ -379,6 +387,7 @@ impl Formation {
         }
     }
 
+    /// Returns whether the node is fresh, and still waits to be contacted by an existing cluster.
     fn is_listening(&self) -> bool {
         self.state == FormationState::Fresh
             && self.pending_state.is_none()
@@ -468,9 +477,9 @@ impl Formation {
         if self.is_past_bootstrap() {
             return Ok(None);
         }
-        // An error in the list of peers prevents a bootstrap but not a join, so each arm decides whether to return it. For
+        // An error in the list of peers prevents a bootstrap but not a join, so only the arms that bootstrap return it. For
         // example, the address of a lost member may now belong to the node that replaces it.
-        let configured_voters = self.configured_voters();
+        let voters_or_refusal = self.configured_voters();
         match &self.state {
             FormationState::Damaged => {
                 let (_, cluster) = self.find_existing_cluster().ok_or(Refusal::Damaged)?;
@@ -489,11 +498,11 @@ impl Formation {
                         repairs: false,
                     }));
                 }
-                let Some(initial_voters) = configured_voters? else { return Ok(None) };
+                let Some(configured_voters) = voters_or_refusal? else { return Ok(None) };
                 if !self.may_pledge {
                     return Ok(None);
                 }
-                let all_voters_agree = self.all_list_same_voters(&initial_voters)?;
+                let all_voters_agree = self.all_list_same_voters(&configured_voters)?;
                 if self.now < self.listening_deadline {
                     return match self.addressed_by {
                         Some(peer) => Err(Refusal::KnownAsMember { peer }),
@@ -507,10 +516,10 @@ impl Formation {
                         return Err(Refusal::NotAtItsAddress { address: self.address.clone() });
                     }
                 }
-                Ok(all_voters_agree.then_some(FormationState::Pledged(initial_voters)))
+                Ok(all_voters_agree.then_some(FormationState::Pledged(configured_voters)))
             }
             FormationState::Pledged(pledged_voters) => {
-                if let Some(configured_voters) = configured_voters?
+                if let Some(configured_voters) = voters_or_refusal?
                     && *pledged_voters != configured_voters
                 {
                     return Err(Refusal::PledgedToOthers {
@@ -560,12 +569,13 @@ impl Formation {
         self.claimed_by.clone()
     }
 
-    /// Draws the token that identifies this disk. It is never 0, which is the initial voters' token.
+    /// Draws the token that identifies this disk. Setting the lowest bit keeps it from being 0, which is the initial
+    /// voters' token.
     fn draw_disk_token(&mut self) -> Token {
         Token::new(self.token_rng.draw() | 1)
     }
 
-    /// Checks that all other initial voters list the same voters, or have pledged to them.
+    /// Returns whether all other voters list `our_voters`, or have pledged to them. Fails if a peer reports different voters.
     fn all_list_same_voters(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
         let mut agreeing_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
@@ -594,8 +604,8 @@ impl Formation {
         Ok(our_voters.voters().iter().all(|voter| agreeing_voters.contains(voter)))
     }
 
-    /// Checks that all initial voters have pledged the same voters as this node, or that one of them has formed the
-    /// cluster.
+    /// Returns whether all voters have pledged to `our_voters`, or a peer already belongs to that cluster. Fails if a peer
+    /// reports different voters.
     fn may_form_cluster(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
         let mut pledged_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
@@ -647,8 +657,8 @@ impl Formation {
         if !self.may_pledge {
             return None;
         }
-        // An invalid list of peers is reported as unknown. `next_state` raises the error.
-        self.configured_voters().ok().flatten()
+        // An invalid list of peers is reported as `None`. `next_state` returns the refusal.
+        self.configured_voters().unwrap_or(None)
     }
 
     /// Returns the message that tells a peer this node's state, and asks for the peer's.
@@ -673,6 +683,12 @@ impl Formation {
         self.greeting_interval = GREETING_BACKOFF.after(self.greeting_interval);
     }
 
+    /// Makes the next greeting due at once, and restarts the backoff.
+    fn reset_greeting_backoff(&mut self) {
+        self.greeting_interval = GREETING_BACKOFF.min;
+        self.next_greeting_at = self.next_greeting_at.min(self.now);
+    }
+
     /// Returns the time of the next greeting to the listed peers; `None` if this node no longer needs them.
     fn greeting_deadline(&self) -> Option<Instant> {
         if self.is_past_bootstrap() || self.peers.is_empty() { None } else { Some(self.next_greeting_at) }
@@ -684,7 +700,8 @@ impl Formation {
             self.own_address = AddressProof::Unproved { has_failed: true };
             return;
         }
-        if self.own_address == (AddressProof::Unproved { has_failed: true }) {
+        if let AddressProof::Unproved { has_failed: true } = self.own_address {
+            // Other hosts may still have the old IP address cached.
             self.listening_deadline = self.listening_deadline.max(self.now + self.dns_cache_time);
         }
         self.own_address = AddressProof::Proved;
@@ -713,11 +730,11 @@ impl Machine for Formation {
                 }
                 if self.peers.contains(&address) {
                     self.identified_peers.insert(address, node);
-                    self.greeting_interval = GREETING_BACKOFF.min;
-                    self.next_greeting_at = self.next_greeting_at.min(now);
+                    self.reset_greeting_backoff();
                 }
             }
             Input::Message { from, message } => self.handle_message(from, message),
+            // The cluster has admitted this node.
             Input::TakenIn => {
                 if self.pending_state.is_none()
                     && let FormationState::Joining { cluster, token, .. } = &self.state
@@ -727,6 +744,7 @@ impl Machine for Formation {
                     self.persist(FormationState::Joined { cluster, token });
                 }
             }
+            // The cluster has removed this node.
             Input::PutOut => {
                 if self.pending_state.is_none() && self.state.cluster().is_some() {
                     self.persist(FormationState::Removed);
@@ -743,8 +761,7 @@ impl Machine for Formation {
             Input::Recorded => {
                 if let Some(persisted_state) = self.pending_state.take() {
                     self.state = persisted_state;
-                    self.greeting_interval = GREETING_BACKOFF.min;
-                    self.next_greeting_at = self.next_greeting_at.min(now);
+                    self.reset_greeting_backoff();
                 }
             }
         }
@@ -767,7 +784,7 @@ impl Machine for Formation {
 
     fn deadline(&self) -> Option<Instant> {
         let listening_deadline = self.is_listening().then_some(self.listening_deadline);
-        self.greeting_deadline().into_iter().chain(listening_deadline).min()
+        [self.greeting_deadline(), listening_deadline].into_iter().flatten().min()
     }
 }
 

@@ -1,4 +1,7 @@
 //! Reasons why a node cannot bootstrap or join a cluster, and what an operator can do about them.
+//!
+//! The *founding nodes* of a cluster are its initial voters. A *pledge* is a node's durable promise to bootstrap a cluster
+//! with one set of voters and no other. A [`PeerName`] is an address.
 
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +63,7 @@ pub enum Refusal {
     DiskWiped {
         /// ID of the member that reported this.
         peer: NodeId,
-        /// Initial voters of the cluster.
+        /// Initial voters of that member's cluster.
         theirs: VoterSet,
     },
     /// The cluster has a member with this node's ID but a different disk. Under that ID this node could violate a vote
@@ -103,7 +106,7 @@ pub enum Refusal {
     },
     /// Two clusters have the same name and certificate authority (split brain). The younger one rejects writes.
     #[error(
-        "there are two clusters with this name (split brain): node {peer} belongs to the other one, bootstrapped by {theirs}{}; keep one cluster, stop the nodes of the other, empty their data directories, and let them join under new ids", describe_age(.is_older)
+        "there are two clusters with this name (split brain): node {peer} belongs to the other one, bootstrapped by {theirs}{}; keep one cluster, stop the nodes of the other, empty their data directories, and let them join under new ids", describe_other_cluster_age(*.is_older)
     )]
     TwoClusters {
         /// ID of a member of the other cluster.
@@ -113,12 +116,12 @@ pub enum Refusal {
         /// Whether the other cluster is older; `None` if that is not known.
         is_older: Option<bool>,
     },
-    /// An earlier process of this node was rejected with [`DiskWiped`](Refusal::DiskWiped).
+    /// This node was rejected with [`DiskWiped`](Refusal::DiskWiped) before its last restart, and the rejection is durable.
     #[error(
         "this node was started earlier with an empty data directory, although it is one of the founding nodes {theirs} of an existing cluster: if it is still a member, start it with its old data directory; if it was removed or the directory is lost, give it a new id; to bootstrap a new cluster, empty the directory again once no member of the old cluster is left"
     )]
     WasWiped {
-        /// Initial voters of the cluster.
+        /// Initial voters of the existing cluster.
         theirs: VoterSet,
     },
     /// This node lists no peers and cannot reach itself at its advertised address. If it used to belong to a cluster,
@@ -132,7 +135,8 @@ pub enum Refusal {
     },
 }
 
-fn describe_age(is_older: &Option<bool>) -> &'static str {
+/// Returns the clause of the [`Refusal::TwoClusters`] message that says which cluster is older. It is empty if that is not known.
+fn describe_other_cluster_age(is_older: Option<bool>) -> &'static str {
     match is_older {
         Some(true) => ", which is older, so this one accepts no writes",
         Some(false) => ", which is younger and accepts no writes",

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{NodeId, Token};
 
-/// The initial voters of a cluster, as a non-empty sorted set.
+/// The initial voters of a cluster, as a non-empty sorted set. They identify the cluster during the bootstrap.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "Vec<NodeId>", into = "Vec<NodeId>")]
 pub struct VoterSet(Vec<NodeId>);
@@ -35,8 +35,8 @@ impl TryFrom<Vec<NodeId>> for VoterSet {
     type Error = &'static str;
 
     fn try_from(voters: Vec<NodeId>) -> Result<VoterSet, &'static str> {
-        let is_ascending = voters.windows(2).all(|pair| pair[0] < pair[1]);
-        if voters.is_empty() || !is_ascending {
+        let is_strictly_ascending = voters.is_sorted_by(|left, right| left < right);
+        if voters.is_empty() || !is_strictly_ascending {
             return Err("a voter set must be ascending and not empty");
         }
         Ok(VoterSet(voters))
@@ -56,28 +56,28 @@ impl core::fmt::Display for VoterSet {
     }
 }
 
-/// What entitles a node to bootstrap a cluster.
+/// The bootstrap policy: when a node may bootstrap (found) a new cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Founding {
-    /// An empty store does, unless the node hears of an existing cluster.
+    /// A node with an empty store may bootstrap, unless it discovers an existing cluster.
     #[default]
     Unrestricted,
-    /// Only the founding record in its store does.
+    /// The node may bootstrap only if its store has a founding record: the [pledge](FormationState::Pledged) that `init` writes.
     ByRecord,
-    /// Nothing does. The node has been a member, so a founding record is a copy of one that was used.
+    /// The node must not bootstrap. It has been a member before, so a founding record in its store can only be a stale copy.
     Never,
 }
 
 /// The bootstrap state of a node. The node persists it before it reports it to any peer.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum FormationState {
-    /// The node belongs to no cluster, and has pledged to none.
+    /// The node belongs to no cluster, and has not promised to bootstrap one.
     #[default]
     Fresh,
-    /// The node has pledged to bootstrap a cluster with exactly these voters.
+    /// The node has pledged (promised irrevocably) to bootstrap a cluster with exactly these voters.
     Pledged(VoterSet),
-    /// The node is an initial voter of this cluster.
+    /// The node has bootstrapped a cluster with these initial voters, and is one of them.
     Formed(VoterSet),
     /// The node is asking an existing cluster to admit it.
     Joining {
@@ -85,7 +85,7 @@ pub enum FormationState {
         cluster: VoterSet,
         /// Token that identifies the disk of this node.
         token: Token,
-        /// Whether the node was a member before its disk was damaged.
+        /// Whether the node is a member that rejoins to repair its damaged disk, as opposed to a new node.
         repairs: bool,
     },
     /// The node was admitted to an existing cluster, or readmitted after disk damage.

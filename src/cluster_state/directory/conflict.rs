@@ -7,7 +7,7 @@ use super::listing::Directory;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
 
-/// Maximum number of conflicts in a status.
+/// Maximum number of conflicts that [`Directory::conflicts`] returns.
 const REPORTED_CONFLICTS_MAX: usize = 8;
 
 /// A conflict between the addresses of two members, which can make one of them unreachable.
@@ -59,6 +59,7 @@ fn conflict_between(first: Member<'_>, second: Member<'_>) -> Option<AddressConf
             address: first.address.clone(),
         });
     }
+    // A loopback (local) address is a conflict only if the other member's address is not one.
     let (loopback_member, remote_member) = match (first.address.is_local(), second.address.is_local()) {
         (true, false) => (first, second),
         (false, true) => (second, first),
@@ -83,15 +84,22 @@ impl Directory {
     /// Returns up to eight address conflicts, at most one for each member.
     #[must_use]
     pub fn conflicts(&self) -> Vec<AddressConflict> {
-        let remote_member = self.members().find(|member| !member.address.is_local());
-        let mut by_address = SortedMap::new();
-        let conflicts = self.members().filter_map(|member| {
-            if let Some(same_address_member) = by_address.insert(member.address, member) {
-                return conflict_between(same_address_member, member);
+        let first_remote_member = self.members().find(|member| !member.address.is_local());
+        let mut member_by_address = SortedMap::new();
+        let mut conflicts = Vec::new();
+        for member in self.members() {
+            if let Some(member_with_same_address) = member_by_address.insert(member.address, member) {
+                conflicts.extend(conflict_between(member_with_same_address, member));
+            } else if member.address.is_local()
+                && let Some(remote_member) = first_remote_member
+            {
+                conflicts.extend(conflict_between(member, remote_member));
             }
-            if member.address.is_local() { conflict_between(member, remote_member?) } else { None }
-        });
-        conflicts.take(REPORTED_CONFLICTS_MAX).collect()
+            if conflicts.len() == REPORTED_CONFLICTS_MAX {
+                break;
+            }
+        }
+        conflicts
     }
 
     fn members(&self) -> impl Iterator<Item = Member<'_>> {

@@ -6,16 +6,16 @@ use crate::application::state_machine::{ApplyError, Context, RulesInForce, State
 use crate::base::id::LogIndex;
 use crate::cluster_state::session::{Call, ClusterTime, ControlEntry};
 
-/// A call that changes the state machine.
+/// A [`Call`] that changes the state machine. Most control entries make a call that does not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect<'a> {
     /// A command is applied.
     Command(&'a [u8]),
-    /// A session has ended.
+    /// The session with this ID has ended.
     SessionEnd(LogIndex),
-    /// Another version has become active.
+    /// The active version of the state machine has changed to this one.
     Raise(&'a RulesInForce),
-    /// The deadline of the leader's state machine has passed.
+    /// The timer that the state machine has set has fired on the leader.
     Timer,
 }
 
@@ -23,7 +23,7 @@ impl<'a> Effect<'a> {
     /// Returns the effect of a call, if it has one. `version_before` is the version that was active before its entry.
     pub(crate) fn of(context: &Context, call: Call<'a>, version_before: u16) -> Option<Effect<'a>> {
         match call {
-            Call::Execute(.., command) => Some(Effect::Command(command)),
+            Call::Execute { command, .. } => Some(Effect::Command(command)),
             Call::SessionEnded(session) => Some(Effect::SessionEnd(session)),
             Call::Control(ControlEntry::InForce(rules)) => {
                 let has_version_changed = context.version != version_before;
@@ -34,7 +34,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Makes the call. Only a command has an answer.
+    /// Calls the matching method of the state machine. Returns the answer to a command, and no bytes for any other effect.
     pub(crate) fn perform(
         self,
         context: &Context,
@@ -43,9 +43,13 @@ impl<'a> Effect<'a> {
         match self {
             Effect::Command(command) => return machine.try_apply(context, command),
             Effect::SessionEnd(session) => machine.session_ended(context, session),
-            // A node halts at a version that its binary does not support.
-            Effect::Raise(rules) if machine.rules().check(rules).is_err() => {}
-            Effect::Raise(_) => machine.raised(context),
+            Effect::Raise(activated_rules) => {
+                // A node halts at a version that its binary does not support, so its state machine is not notified.
+                let is_supported = machine.rules().check(activated_rules).is_ok();
+                if is_supported {
+                    machine.raised(context);
+                }
+            }
             Effect::Timer => {
                 // A command may have moved the deadline since the leader appended the entry.
                 if machine.next_deadline().is_some_and(|deadline| deadline <= context.time) {
@@ -57,6 +61,7 @@ impl<'a> Effect<'a> {
     }
 }
 
+/// Returns the context of a call that the entry at `index` makes. That of a command includes its session and its caller.
 pub(super) fn context_of_call(
     call: Call<'_>,
     index: LogIndex,
@@ -65,14 +70,13 @@ pub(super) fn context_of_call(
     time: ClusterTime,
 ) -> Context {
     let mut context = context_without_session(index, feature_level, active_version, time);
-    if let Call::Execute(session, caller, _) = call {
+    if let Call::Execute { session, caller, .. } = call {
         context.session = session;
         context.caller = caller.copied();
     }
     context
 }
 
-/// Returns the context of an entry, without a session.
 pub(super) fn context_without_session(
     index: LogIndex,
     feature_level: u16,

@@ -4,11 +4,12 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ [lineage] │ [later generations] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [optional parts] │ state machine
 //! ```
 //!
-//! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
-//! recorded them, which the highest bit of the length indicates. Each of the following parts is present if it, or a later one, is in use:
+//! The active [name and version](crate::state_machine::RulesInForce) of the state machine, called its *rules* in the code, are
+//! present once the log has recorded them. The highest bit of the length indicates that. Each optional part is present if
+//! it, or a later one, is in use:
 //!
 //! 1. The join tokens.
 //! 2. From feature level 5 on: the ID of the cluster, the access policy and the owners of sessions.
@@ -70,7 +71,7 @@ pub struct ClusterState {
     id: Option<ClusterId>,
     /// Access restrictions and revocations.
     policy: Policy,
-    /// The current generation and how it began, from feature level 6 on.
+    /// The current generation (recovery epoch) and how it began, from feature level 6 on.
     generation_info: Option<GenerationInfo>,
     /// Later generations that have run at the same time as this one (split brain).
     coexistence: Coexistence,
@@ -194,10 +195,9 @@ impl ClusterState {
     /// Returns whether an entry certainly has no effect on the state machine: it has no command for it, and expires no session.
     pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
         let Some(entry_bytes) = entry.command() else { return true };
-        let expires_no_session = |time: ClusterTime| {
-            self.next_expiry().is_none_or(|expires_at| expires_at > time.max(self.time()))
-        };
-        time_of_directory_or_metadata_entry(entry_bytes).is_some_and(expires_no_session)
+        let Some(entry_time) = time_of_directory_or_metadata_entry(entry_bytes) else { return false };
+        let time_after_entry = entry_time.max(self.time());
+        self.next_expiry().is_none_or(|expires_at| expires_at > time_after_entry)
     }
 
     /// Applies the entry at `at`, and passes each resulting call of the state machine to `on_call`.
@@ -211,33 +211,50 @@ impl ClusterState {
         let directory = &self.directory;
         let rules = &mut self.rules;
         let feature_level = metadata.feature_level();
-        let apply_metadata = |command: &_| match unsupported_level_refusal(command, metadata, directory) {
+        let apply_metadata = |command: &Command| match unsupported_level_refusal(command, metadata, directory)
+        {
             Some(refusal) => (Err(refusal), Vec::new()),
             None => metadata.replay(at.index, command),
         };
         let mut replication_factor_change = None;
         let handle_call = |time: ClusterTime, call: Call<'_>| {
-            if !activate_version(rules, call) {
+            let is_duplicate_activation = !activate_version(rules, call);
+            if is_duplicate_activation {
                 return Bytes::new();
             }
-            if let Call::Control(ControlEntry::Enroll(change)) = call {
-                self.enrollment.apply(time.elapsed(), change);
-            } else if let Call::Control(ControlEntry::Identify(id)) = call {
-                self.id.get_or_insert(*id);
-            } else if let Call::Control(ControlEntry::BeginLineage(id)) = call {
-                self.id.get_or_insert(*id);
-                self.generation_info.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
-            } else if let Call::Control(ControlEntry::Coexisted(generation, members)) = call {
-                self.coexistence.record(*generation, members.iter().copied());
-            } else if let Call::Control(ControlEntry::SizeRing(virtual_nodes)) = call {
-                if feature_level < SIZED_RINGS {
-                    self.virtual_nodes.get_or_insert(*virtual_nodes);
+            if let Call::Control(control) = call {
+                match control {
+                    ControlEntry::Enroll(change) => self.enrollment.apply(time.elapsed(), change),
+                    ControlEntry::Identify(id) => {
+                        self.id.get_or_insert(*id);
+                    }
+                    ControlEntry::BeginLineage(id) => {
+                        self.id.get_or_insert(*id);
+                        self.generation_info.get_or_insert_with(|| GenerationInfo::starting_at(at.index));
+                    }
+                    ControlEntry::Coexisted(generation, members) => {
+                        self.coexistence.record(*generation, members.iter().copied());
+                    }
+                    ControlEntry::SizeRing(virtual_nodes) => {
+                        let is_ring_size_final = feature_level >= SIZED_RINGS;
+                        if !is_ring_size_final {
+                            self.virtual_nodes.get_or_insert(*virtual_nodes);
+                        }
+                    }
+                    ControlEntry::Access(change) => self.policy.apply(change),
+                    // This change is deferred, because `apply_metadata` borrows the metadata until the entry is applied.
+                    ControlEntry::SetFactor(change) => replication_factor_change = Some(*change),
+                    ControlEntry::InForce(_)
+                    | ControlEntry::Mark { .. }
+                    | ControlEntry::Compare { .. }
+                    | ControlEntry::Timer
+                    | ControlEntry::Audit
+                    | ControlEntry::EndSessions(_)
+                    | ControlEntry::Reserved3(_)
+                    | ControlEntry::Reserved7(_)
+                    | ControlEntry::Reserved8(_)
+                    | ControlEntry::Reserved11(_) => {}
                 }
-            } else if let Call::Control(ControlEntry::Access(change)) = call {
-                self.policy.apply(change);
-            } else if let Call::Control(ControlEntry::SetFactor(change)) = call {
-                // `apply_metadata` borrows the metadata until the entry is applied.
-                replication_factor_change = Some(*change);
             }
             on_call(context_of_call(call, at.index, feature_level, version_of(rules.as_ref()), time), call)
         };
@@ -252,7 +269,8 @@ impl ClusterState {
         applied
     }
 
-    /// Returns the time at which the next session ends, if the leader must append an entry for that.
+    /// Returns the time at which the next session expires, for which the leader must append an entry. `None` below feature level
+    /// [`LEASES`], where the state machine does not learn of expiries.
     pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
         let next_expiry = self.sessions.next_expiry()?;
         (self.metadata.feature_level() >= LEASES).then_some(next_expiry)
@@ -276,7 +294,8 @@ impl ClusterState {
         self.metadata.feature_level() >= SUSPENDED_IN_DIRECTORY
     }
 
-    /// Begins the next generation with `survivor`, at index `resume_index`. [`keep_only`](Self::keep_only) must follow.
+    /// Begins the next generation in a forced recovery from the node `survivor`, whose log continues at `resume_index`.
+    /// `succession` has the operator's options. [`keep_only`](Self::keep_only) must follow.
     pub(crate) fn begin_generation(
         &mut self,
         resume_index: LogIndex,
@@ -284,6 +303,7 @@ impl ClusterState {
         succession: &Succession,
         nonce: u32,
     ) {
+        // An independent cluster gets a new ID, unless its feature level is too low for it to have one.
         if self.id.is_some() && succession.new_id.is_some() {
             self.id = succession.new_id;
         }
@@ -296,7 +316,7 @@ impl ClusterState {
             .is_some_and(|forced_recovery| forced_recovery.last_assigned.is_some());
         // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
         let last_assigned = if has_used_join_tokens || had_assigned_ids_before_last_recovery {
-            highest_id_of_lost_log(resume_index).max(self.enrollment.last)
+            [highest_id_of_lost_log(resume_index), self.enrollment.last].into_iter().flatten().max()
         } else {
             None
         };
@@ -356,7 +376,7 @@ impl ClusterState {
         self.sessions.advance_to(time);
     }
 
-    /// Assigns all partitions to the node that has copies of them. [`keep_only`](Self::keep_only) must follow.
+    /// Assigns all partitions to the restored node, which has copies of them. [`keep_only`](Self::keep_only) must follow.
     pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
         self.metadata.adopt_copies(copies);
     }
@@ -422,6 +442,7 @@ impl ClusterState {
         let ((session_table, directory, metadata), decoded_bytes) =
             codec::decode_borrowed_prefix(cluster_state_bytes).map_err(undecodable)?;
         let mut rest = &cluster_state_bytes[decoded_bytes..];
+        // The optional parts follow in the order that the module documentation gives.
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
         let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
         let (generation_info, owner_exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
@@ -467,22 +488,21 @@ struct SnapshotParts<'a> {
     /// Active name and version of the state machine.
     rules: Option<RulesInForce>,
     cluster_state_bytes: &'a [u8],
-    /// Bytes of the state machine.
     machine_state: &'a [u8],
 }
 
 fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     let truncated = || RestoreError("it is truncated within the cluster state".to_owned());
-    let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(truncated)?;
-    let length = u64::from_le_bytes(*length);
-    let has_rules = length & HAS_RULES_BIT != 0;
-    let length = to_usize(length & !HAS_RULES_BIT);
+    let (header, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(truncated)?;
+    let length_field = u64::from_le_bytes(*header);
+    let has_rules = length_field & HAS_RULES_BIT != 0;
+    let length = to_usize(length_field & !HAS_RULES_BIT);
     let (encoded, machine_state) = rest.split_at_checked(length).ok_or_else(truncated)?;
     if !has_rules {
         return Ok(SnapshotParts { rules: None, cluster_state_bytes: encoded, machine_state });
     }
-    let (rules, rules_bytes) = codec::decode_prefix(encoded).map_err(undecodable)?;
-    Ok(SnapshotParts { rules: Some(rules), cluster_state_bytes: &encoded[rules_bytes..], machine_state })
+    let (rules, rules_length) = codec::decode_prefix(encoded).map_err(undecodable)?;
+    Ok(SnapshotParts { rules: Some(rules), cluster_state_bytes: &encoded[rules_length..], machine_state })
 }
 
 /// Decodes the next part of the cluster state, and advances `rest` past it. An absent part has its default value.
@@ -554,8 +574,8 @@ fn encode_snapshot(
         codec::encode_into(&virtual_nodes, &mut bytes);
     }
     let length = to_u64(bytes.len() - LENGTH_BYTES);
-    let length = if rules.is_some() { length | HAS_RULES_BIT } else { length };
-    bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    let length_field = if rules.is_some() { length | HAS_RULES_BIT } else { length };
+    bytes[..LENGTH_BYTES].copy_from_slice(&length_field.to_le_bytes());
     append_machine_state(&mut bytes);
     bytes.into()
 }
@@ -569,13 +589,15 @@ fn unsupported_level_refusal(
     directory: &Directory,
 ) -> Option<Refusal> {
     let Command::SetFeatureLevel { to: requested_level, .. } = command else { return None };
-    // A suspended member may stay listed without a registration. Clients before 0.1.3 request level 3 for their first lease,
-    // and would fail on this refusal.
-    if metadata.feature_level() >= SUSPENDED_IN_DIRECTORY.max(*requested_level) {
+    // A request that raises nothing passes once suspended members stay listed, because they may have no registration.
+    // Clients before 0.1.3 request level 3 for their first lease, and would fail on the refusal.
+    let current_level = metadata.feature_level();
+    if current_level >= SUSPENDED_IN_DIRECTORY && *requested_level <= current_level {
         return None;
     }
-    let (node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;
-    Some(Refusal::NodeLacksFeatures { node, features: 0, level: *requested_level })
+    let (unregistered_node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;
+    // The node has not reported which level it supports, so `features` is 0.
+    Some(Refusal::NodeLacksFeatures { node: unregistered_node, features: 0, level: *requested_level })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The caller of a command, as the leader records it in front of the entry.
+//! The caller of a command, which the leader records as a prefix of the log entry.
 
 use bytes::{BufMut as _, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use crate::base::codec;
 /// First byte of an entry with caller info. Needs feature level [`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL).
 const CALLER_INFO_TAG: u8 = 7;
 
-/// Who has proposed an entry.
+/// The authenticated caller that has proposed an entry.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct CallerInfo {
     pub(crate) caller: Principal,
-    /// Whether the policy restricts the caller at this position of the log.
+    /// Whether the access policy, as of this entry, limits the caller to what it was granted.
     pub(crate) is_restricted: bool,
 }
 
@@ -23,7 +23,8 @@ impl CallerInfo {
         entry.first() == Some(&CALLER_INFO_TAG)
     }
 
-    /// Splits an entry into its caller info and its record. If the caller info is damaged, the entry stays whole.
+    /// Returns the caller info of an entry, and the bytes that follow it. If the caller info is absent or cannot be
+    /// decoded, returns `None` and the whole entry.
     pub(crate) fn split(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
         if let Some(rest) = entry.strip_prefix(&[CALLER_INFO_TAG])
             && let Ok((caller_info, decoded_bytes)) = codec::decode_borrowed_prefix(rest)
@@ -39,9 +40,9 @@ impl CallerInfo {
         codec::write(self, buffer);
     }
 
-    /// Returns whether the caller may use a session. One that was opened before access control has no owner.
+    /// Returns whether the caller may use a session of `owner`. A session that was opened before access control has no owner.
     ///
-    /// Unrestricted callers without a name share their sessions, as all callers did before there were names.
+    /// Unrestricted callers whose certificates have no name share their sessions, as all callers did before access control.
     pub(super) fn may_use_session_of(&self, owner: Option<&Principal>) -> bool {
         let Some(owner) = owner else { return !self.is_restricted };
         let are_both_unnamed = !owner.is_named() && !self.caller.is_named();

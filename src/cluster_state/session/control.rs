@@ -17,17 +17,17 @@ use crate::partition::metadata::FactorChange;
 pub(crate) enum ControlEntry {
     /// Activates this name and version of the state machine.
     InForce(RulesInForce),
-    /// A checkpoint of the divergence check: all nodes compute their hashes at this entry.
+    /// A *mark*: a checkpoint of the divergence check, at which all nodes hash the results of their state machines.
     Mark {
-        /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only
-        /// then; later ones decide for themselves.
+        /// Whether the state was small enough to hash at the leader's previous mark. Releases that support at most feature
+        /// level 4 hash the state only if this is set. Later releases decide for themselves.
         with_state: bool,
     },
-    /// A leader's hashes at an earlier mark.
+    /// A leader's hashes at an earlier mark, which the other nodes compare with their own.
     Compare {
         /// The leader.
         node: NodeId,
-        /// Oldest and latest version that its binary supports.
+        /// Oldest and latest version of the state machine that the leader's binary supports.
         versions: (u16, u16),
         /// Index of the mark.
         mark: LogIndex,
@@ -37,30 +37,33 @@ pub(crate) enum ControlEntry {
     Reserved3(Reserved),
     /// A change of the join tokens or their admissions.
     Enroll(Box<enrollment::Change>),
-    /// The deadline of the leader's state machine has passed. Needs feature level [`TIMERS`](super::TIMERS).
+    /// The timer that the state machine has set has fired on the leader. Needs feature level [`TIMERS`](super::TIMERS).
     Timer,
-    /// All nodes hash their states here, however large they are. Needs feature level 5.
+    /// A checkpoint at which all nodes hash their states, however large they are. Needs feature level 5.
     Audit,
     Reserved7(Reserved),
     Reserved8(Reserved),
-    /// Gives the cluster this ID, unless it has one. Needs feature level 5.
+    /// Sets the ID of the cluster, unless it has one. Needs feature level 5.
     Identify(ClusterId),
     /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
     Access(Box<access::Change>),
     Reserved11(Reserved),
-    /// Gives the cluster a lineage, with this ID unless it has one. Needs feature level 6.
+    /// Records the cluster's first generation (recovery epoch), and sets its ID unless it has one. Needs feature level 6.
     BeginLineage(ClusterId),
     /// An operator ends sessions. Needs feature level [`ACCESS_CHANGES`](access::ACCESS_CHANGES).
     EndSessions(Termination),
-    /// These members have run beside a later generation. Needs feature level 7.
+    /// These members have run at the same time as this later generation (split brain). Needs feature level 7.
     Coexisted(Generation, BTreeSet<NodeId>),
-    /// A change of the replication factor, for which the metadata has no command. Needs feature level 7.
+    /// A change of a topic's replication factor, for which the metadata has no command. Needs feature level 7.
     SetFactor(FactorChange),
-    /// Gives the hash ring of a new cluster this many virtual nodes. It takes effect only before the raise to feature level 7, so
-    /// a client at that level knows that the number is final.
+    /// Sets the number of virtual nodes on the hash ring of a new cluster. It has no effect from feature level 7 on, so a
+    /// client that sees that level knows that the number is final.
     SizeRing(u32),
 }
 
-/// Holds the number of a variant that releases use for something other than a log entry. It has no value.
+/// The uninhabited content of a placeholder variant.
+///
+/// Variants are encoded by their position. Released versions use the positions of the placeholders for values that are not log
+/// entries, so a control entry must not reuse them.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Reserved {}

@@ -12,6 +12,9 @@
 //! still retry. A duplicate gets the cached response and is not applied again. Each command also carries the sequence
 //! number below which the client has received all responses, so that those can be discarded.
 //!
+//! In the code, a cached response is an *answer*, and the session ID and sequence numbers of a command are its [`Ticket`].
+//! To *seal* a [`Proposal`] is to encode it as a log entry, together with the cluster time.
+//!
 //! # Expiry
 //!
 //! An idle session must expire at the same log index on every node, so a node cannot use its own clock. Instead, each
@@ -33,8 +36,8 @@
 //! # The response cache
 //!
 //! A session caches at most [`ANSWERS_MAX`] responses and [`ANSWER_BYTES_MAX`] bytes. Beyond that, it discards the
-//! response with the lowest sequence number. From then on it applies no command with that number or a lower one, even
-//! one that never arrived, because it does not store numbers without their responses.
+//! response with the lowest sequence number. The session remembers a number only together with its response, so from then on
+//! it rejects every command with that number or a lower one, even a command that it has never seen.
 //!
 //! A client with several commands in flight and large responses can therefore get [`Applied::Expired`] while its
 //! session is still open. It may retry such a command under a new number if no earlier attempt can have been appended,
@@ -102,6 +105,9 @@ use crate::partition::metadata;
 /// Minimum and maximum lifetime (TTL) of a session. A requested lifetime is clamped to this range.
 pub const LIFETIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
+/// Bytes to allow for the parts of an entry other than its command. A caller with a long name needs more.
+const ENTRY_OVERHEAD_BYTES: usize = 48;
+
 /// A client's request to append an entry to the Raft log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Proposal {
@@ -134,7 +140,7 @@ impl Proposal {
         }
     }
 
-    /// Returns the approximate size of the proposal in the log, in bytes.
+    /// Returns the size of the proposal's command in bytes, which approximates its size in the log. `Open` has no command.
     #[must_use]
     pub fn length(&self) -> usize {
         match self {
@@ -144,19 +150,19 @@ impl Proposal {
         }
     }
 
-    /// Encodes the entry that a leader appends at `time`.
+    /// Encodes the entry that a leader appends at `time`, without naming a caller.
     #[must_use]
     pub fn seal(&self, time: ClusterTime) -> Bytes {
         self.seal_into(&mut BytesMut::new(), time, None)
     }
 
-    /// Returns the memory that [`Proposal::seal_into`] needs, in bytes. A change of the metadata may need more.
+    /// Estimates the buffer capacity that [`Proposal::seal_into`] needs, in bytes. A metadata command is not counted.
     pub(crate) fn sealed_bytes(&self) -> usize {
         self.command().map_or(0, Bytes::len) + ENTRY_OVERHEAD_BYTES
     }
 
-    /// Works as [`Proposal::seal`], but uses the free memory of `buffer`, which has no content. Entries from one buffer
-    /// share its memory.
+    /// Like [`Proposal::seal`], but prefixes the entry with `caller_info`, and writes it into the spare capacity of
+    /// `buffer`, which must be empty. Entries from one buffer share its allocation.
     pub(crate) fn seal_into(
         &self,
         buffer: &mut BytesMut,
@@ -186,9 +192,6 @@ impl Proposal {
 pub fn is_timer(entry: &[u8]) -> bool {
     ControlEntry::read(entry) == Some(ControlEntry::Timer)
 }
-
-/// Length of an encoded entry without its command, in bytes, unless its caller has a long name.
-const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 #[cfg(test)]
 mod tests;

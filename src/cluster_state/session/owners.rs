@@ -2,12 +2,13 @@
 //!
 //! # Sessions without an owner
 //!
-//! The log does not name the caller that has opened a session below feature level 5. Its lease must survive the first
-//! restriction of that caller, but another restricted client must not be able to break it. So from level 6 on:
+//! Below feature level 5, the log does not name the caller that opens a session. Such a session must remain usable if the access
+//! policy later restricts its caller, but another restricted client must not be able to end it. So from level 6 on:
 //!
 //! * An unrestricted caller that uses the session becomes its owner.
-//! * Any restricted client can extend it, and none can end it.
-//! * The first restricted client that sends a command *claims* it. No other one can send commands, or read their answers.
+//! * Any restricted client can renew it, and none can end it.
+//! * The first restricted client that sends a command *claims* it. No other restricted client can then send commands in
+//!   it, or read its cached responses.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +25,10 @@ const RESERVED_SLOTS_DIVISOR: usize = 16;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Permission {
     Denied,
-    /// The entry may only extend the lifetime.
+    /// The entry may only renew the session.
     RenewOnly,
-    /// It is the first command of a claimant, which must not get the answers of others.
+    /// The entry's caller claims the session. Its command is applied, but it must not get the responses that are cached for
+    /// others.
     Claim,
     Full,
 }
@@ -36,6 +38,7 @@ pub(super) enum Permission {
 pub(crate) struct Owners {
     /// The owner of each session, as far as the log has recorded it.
     owner_by_session: SharedMap<LogIndex, Principal>,
+    /// The sessions that are ended or claimed.
     exceptions: Exceptions,
     /// Number of the sessions of each owner, without those that an operator has ended.
     session_count_by_owner: SharedMap<Principal, usize>,
@@ -44,7 +47,7 @@ pub(crate) struct Owners {
 /// The sessions that an operator has ended, or that a client has claimed. There are none below feature level 6.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Exceptions {
-    /// An operator has ended these. They only keep their keys for the rest of their lifetimes.
+    /// The set of sessions that an operator has ended. They stay in the table until they expire, but cannot be used.
     ended_by_operator: SharedMap<LogIndex, ()>,
     /// The restricted client that has claimed each session without an owner.
     claimant_by_session: SharedMap<LogIndex, Principal>,
@@ -63,14 +66,16 @@ impl Owners {
         exceptions: Exceptions,
     ) -> Owners {
         let mut session_count_by_owner = SharedMap::default();
-        for (_, owner) in
-            owner_by_session.iter().filter(|(session, _)| exceptions.ended_by_operator.get(session).is_none())
-        {
-            session_count_by_owner.change_or_insert(*owner, |count| *count += 1, || 1);
+        for (session, owner) in owner_by_session.iter() {
+            let is_ended_by_operator = exceptions.ended_by_operator.get(session).is_some();
+            if !is_ended_by_operator {
+                increment_count(&mut session_count_by_owner, *owner);
+            }
         }
         Owners { owner_by_session, exceptions, session_count_by_owner }
     }
 
+    /// Returns what a snapshot stores: the owner of each session, and the sessions that are ended or claimed.
     pub(crate) fn snapshot_parts(&self) -> (&SharedMap<LogIndex, Principal>, &Exceptions) {
         (&self.owner_by_session, &self.exceptions)
     }
@@ -84,6 +89,7 @@ impl Owners {
         self.owner_of(session).or_else(|| self.exceptions.claimant_by_session.get(&session))
     }
 
+    /// Returns the number of sessions of `owner`, without those that an operator has ended.
     pub(crate) fn count(&self, owner: &Principal) -> usize {
         self.session_count_by_owner.get(owner).copied().unwrap_or_default()
     }
@@ -96,8 +102,8 @@ impl Owners {
         self.exceptions.ended_by_operator.len()
     }
 
-    /// Returns whether a restricted client has reached its quota: it has at least as many sessions as there are free slots outside
-    /// the reserve.
+    /// Returns whether a restricted client has reached its quota: it has at least as many sessions as the table has free
+    /// slots that are not reserved. The quota thus shrinks as the table fills.
     pub(super) fn is_at_quota(&self, client: &Principal, free_slots: usize, capacity: usize) -> bool {
         let reserved_slots = capacity / RESERVED_SLOTS_DIVISOR;
         self.count(client) >= free_slots.saturating_sub(reserved_slots)
@@ -123,8 +129,11 @@ impl Owners {
             self.set_owner(session, caller_info.caller);
             return Permission::Full;
         }
-        match self.exceptions.claimant_by_session.get(&session) {
-            _ if !has_command => Permission::RenewOnly,
+        let claimant = self.exceptions.claimant_by_session.get(&session);
+        if !has_command {
+            return Permission::RenewOnly;
+        }
+        match claimant {
             Some(claimant) if *claimant == caller_info.caller => Permission::Full,
             Some(_) => Permission::Denied,
             None => {
@@ -134,13 +143,11 @@ impl Owners {
         }
     }
 
-    /// Gives a session its owner.
     pub(super) fn set_owner(&mut self, session: LogIndex, owner: Principal) {
         self.owner_by_session.insert(session, owner);
-        self.session_count_by_owner.change_or_insert(owner, |count| *count += 1, || 1);
+        increment_count(&mut self.session_count_by_owner, owner);
     }
 
-    /// Records that an operator has ended a session.
     pub(super) fn mark_ended_by_operator(&mut self, session: LogIndex) {
         let was_ended = self.exceptions.ended_by_operator.insert(session, ()).is_some();
         if !was_ended {
@@ -158,11 +165,20 @@ impl Owners {
         self.owner_by_session.remove(&session);
     }
 
+    /// Stops counting a session toward its owner's quota.
     fn decrement_count(&mut self, session: LogIndex) {
         let Some(owner) = self.owner_by_session.get(&session) else { return };
-        match self.session_count_by_owner.get_mut(owner) {
-            Some(count) if *count > 1 => *count -= 1,
-            Some(_) | None => _ = self.session_count_by_owner.remove(owner),
+        if let Some(count) = self.session_count_by_owner.get_mut(owner)
+            && *count > 1
+        {
+            *count -= 1;
+        } else {
+            self.session_count_by_owner.remove(owner);
         }
     }
+}
+
+fn increment_count(session_count_by_owner: &mut SharedMap<Principal, usize>, owner: Principal) {
+    let initial_count = || 1;
+    session_count_by_owner.change_or_insert(owner, |count| *count += 1, initial_count);
 }

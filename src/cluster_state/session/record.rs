@@ -1,4 +1,7 @@
-//! The encoding of a log entry, and the functions that read or write one.
+//! The encoding of a Raft log entry, and the functions that read or write (*seal*) one.
+//!
+//! An entry is an optional [`CallerInfo`], followed by a [`Record`]. The first byte of each is a tag, which for a record is the
+//! position of its variant. These records are unrelated to those of a partition.
 
 use std::borrow::Cow;
 
@@ -16,6 +19,15 @@ use crate::cluster_state::directory::Listing;
 use crate::cluster_state::time::ClusterTime;
 use crate::partition::metadata;
 
+/// Tag of [`Record::List`].
+const LIST_TAG: u8 = 3;
+/// Tag of [`Record::Metadata`].
+const METADATA_TAG: u8 = 4;
+/// Tag of [`Record::Control`].
+const CONTROL_TAG: u8 = 6;
+/// A byte that no encoded proposal starts with. It prefixes log entries that must not be decoded as a proposal.
+pub const NO_RECORD: u8 = 0xfa;
+
 /// Content of a log entry: a proposal with the cluster time at which the leader appended it.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Record<'a> {
@@ -25,7 +37,7 @@ pub(super) enum Record<'a> {
     Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
     /// Opens a session with this lifetime in milliseconds.
     Open(ClusterTime, u64),
-    /// Adds a member record to the directory.
+    /// Adds or replaces the listing of a member in the directory.
     List(ClusterTime, NodeId, Listing),
     Metadata(ClusterTime, Cow<'a, metadata::Command>),
     /// Only advances the time. Needs feature level [`LEASES`](super::LEASES).
@@ -33,14 +45,27 @@ pub(super) enum Record<'a> {
     /// A control entry, which is not passed to the state machine as a command. Needs feature level
     /// [`SESSIONS_END`](super::SESSIONS_END).
     Control(ClusterTime, ControlEntry),
-    // The tag of a further variant would be 7, which marks a `CallerInfo` in front of a record.
+    // Do not append a variant: its tag would be 7, which is that of a `CallerInfo`.
 }
 
 impl Record<'_> {
-    /// Decodes an entry.
+    /// Decodes an entry into its caller info, if it has any, and its record. `None` if the entry is malformed.
     pub(super) fn decode_entry(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
         let (caller_info, encoded_record) = CallerInfo::split(entry);
-        Some((caller_info, codec::decode_borrowed(encoded_record).ok()?))
+        let record = codec::decode_borrowed(encoded_record).ok()?;
+        Some((caller_info, record))
+    }
+
+    pub(super) fn time(&self) -> ClusterTime {
+        match self {
+            Record::Command(time, _)
+            | Record::Once(time, ..)
+            | Record::Open(time, _)
+            | Record::List(time, ..)
+            | Record::Metadata(time, _)
+            | Record::Time(time)
+            | Record::Control(time, _) => *time,
+        }
     }
 }
 
@@ -50,7 +75,7 @@ pub fn seal_listing(time: ClusterTime, node: NodeId, listing: Listing) -> Bytes 
     Bytes::from(codec::encode(&Record::List(time, node, listing)))
 }
 
-/// Encodes the entry with which a leader ends sessions at `time`.
+/// Encodes an entry that only advances the cluster time to `time`, so that the sessions that are due expire.
 #[must_use]
 pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
     Bytes::from(codec::encode(&Record::Time(time)))
@@ -60,31 +85,22 @@ pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
     let (_, record) = Record::decode_entry(entry)?;
-    Some(match record {
-        Record::Command(time, _)
-        | Record::Once(time, ..)
-        | Record::Open(time, _)
-        | Record::List(time, ..)
-        | Record::Metadata(time, _)
-        | Record::Time(time)
-        | Record::Control(time, _) => time,
-    })
+    Some(record.time())
 }
 
 /// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
 pub(crate) fn time_of_directory_or_metadata_entry(entry: &[u8]) -> Option<ClusterTime> {
     let (tag, rest) = entry.split_first()?;
-    if !DIRECTORY_AND_METADATA_TAGS.contains(tag) {
+    if !matches!(*tag, LIST_TAG | METADATA_TAG) {
         return None;
     }
+    // The time is the first field of every record.
     let (time, _) = codec::decode_prefix(rest).ok()?;
     Some(time)
 }
 
-/// First bytes of [`Record::List`] and [`Record::Metadata`].
-const DIRECTORY_AND_METADATA_TAGS: [u8; 2] = [3, 4];
-
-/// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
+/// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command. A command outside
+/// a session has no ticket.
 #[must_use]
 pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
     let (_, record) = Record::decode_entry(entry)?;
@@ -106,8 +122,8 @@ pub fn caller_in(entry: &[u8]) -> Option<Principal> {
     caller_info.map(|caller_info| caller_info.caller)
 }
 
-/// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
-/// the bytes are not an entry.
+/// Replaces the command in an entry, and keeps its caller, time and ticket. An entry without a command is returned
+/// unchanged. Returns `None` if the bytes are not an entry.
 #[must_use]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
     let (_, encoded_record) = CallerInfo::split(entry);
@@ -126,11 +142,8 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
     Some([encoded_caller_info, &rewritten].concat().into())
 }
 
-/// A byte that no encoded proposal starts with.
-pub const NO_RECORD: u8 = 0xfa;
-
 impl Termination {
-    /// Decodes a log entry of this kind.
+    /// Returns the termination in a log entry, or `None` unless an operator ends sessions with that entry.
     #[must_use]
     pub fn in_entry(entry: &[u8]) -> Option<Termination> {
         let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
@@ -146,7 +159,7 @@ impl ControlEntry {
 
     /// Decodes the bytes of a log entry, if it is a control entry.
     pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
-        // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
+        // Checking the tag first avoids decoding commands, which most entries are.
         if entry.first() != Some(&CONTROL_TAG) {
             return None;
         }
@@ -161,9 +174,6 @@ impl ControlEntry {
         }
     }
 }
-
-/// First byte of a control entry.
-const CONTROL_TAG: u8 = 6;
 
 #[cfg(test)]
 mod tests {

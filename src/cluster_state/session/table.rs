@@ -1,4 +1,7 @@
 //! The session table, and how a log entry changes it.
+//!
+//! An *answer* is the state machine's response to a command. `knob.or(LIMIT)` on a [`Knob`] is `LIMIT`, unless the
+//! simulator has lowered it.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -76,7 +79,7 @@ impl Applied {
     }
 }
 
-/// A committed metadata command and its result.
+/// A metadata command that the log has ordered (committed), and its result.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Ordered {
     /// Position of the command in the log.
@@ -97,22 +100,21 @@ pub(crate) enum Call<'a> {
     /// A session has ended.
     SessionEnded(LogIndex),
     /// A command must be applied, with its session and its caller if it has them.
-    Execute(Option<LogIndex>, Option<&'a Principal>, &'a [u8]),
+    Execute { session: Option<LogIndex>, caller: Option<&'a Principal>, command: &'a [u8] },
     /// The entry is a control entry.
     Control(&'a ControlEntry),
 }
 
-/// Returns a function for [`Sessions::apply_with_callback`] that passes on the command and ignores the end of sessions.
+/// Returns a callback for [`Sessions::apply_with_callback`] that passes the command to `execute`, and ignores all other calls.
 pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
     // The `Option` lets an `FnMut` consume the `FnOnce`.
     let mut execute = Some(execute);
-    move |_, call| match (call, execute.take()) {
-        (Call::Execute(.., command), Some(execute)) => execute(command),
-        (Call::Execute(..), None) => unreachable!("an entry has one command"),
-        (Call::SessionEnded(_) | Call::Control(_), unused) => {
-            execute = unused;
-            Bytes::new()
+    move |_context, call| match call {
+        Call::Execute { command, .. } => {
+            let Some(execute) = execute.take() else { unreachable!("an entry has one command") };
+            execute(command)
         }
+        Call::SessionEnded(_) | Call::Control(_) => Bytes::new(),
     }
 }
 
@@ -121,9 +123,9 @@ pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnM
 pub struct Sessions {
     /// Latest cluster time in the log.
     pub(super) time: ClusterTime,
-    /// Sessions by ID. Snapshots in progress share them, so that copying the map is cheap.
+    /// The open sessions by ID. A snapshot in progress shares them, and a change copies the session (copy-on-write).
     pub(super) open: SharedMap<LogIndex, Arc<Session>>,
-    /// IDs of the same sessions, ordered by expiry.
+    /// The expiry time and ID of each open session, as an ordered set.
     pub(super) by_expiry: SharedMap<(ClusterTime, LogIndex), ()>,
     pub(crate) owners: Owners,
 }
@@ -168,12 +170,12 @@ impl Sessions {
         self.by_expiry.iter().next().map(|((expires_at, _), ())| *expires_at)
     }
 
-    /// Returns whether a caller may use a session.
+    /// Returns whether a caller may use the session that `ticket` names.
     pub(super) fn may_use_session(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         caller_info.may_use_session_of(self.owners.owner_of(ticket.session))
     }
 
-    /// Returns whether a session is known to belong to another caller.
+    /// Returns whether the session that `ticket` names has a recorded owner, and the caller may not use that owner's sessions.
     pub(crate) fn is_foreign(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use_session_of(Some(owner)))
     }
@@ -213,20 +215,13 @@ impl Sessions {
         apply_metadata: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
         let Some((caller_info, record)) = Record::decode_entry(entry) else { return Applied::Malformed };
-        let (Record::Command(time, _)
-        | Record::Once(time, ..)
-        | Record::Open(time, _)
-        | Record::List(time, ..)
-        | Record::Metadata(time, _)
-        | Record::Time(time)
-        | Record::Control(time, _)) = record;
-        self.advance_and_expire(time, feature_level, &mut on_call);
+        self.advance_and_expire(record.time(), feature_level, &mut on_call);
         let now = self.time;
         let caller = caller_info.as_ref().map(|caller_info| &caller_info.caller);
         match record {
             Record::Command(_, command) => Applied::Answered {
                 at,
-                answer: on_call(now, Call::Execute(None, caller, command)),
+                answer: on_call(now, Call::Execute { session: None, caller, command }),
                 is_new: true,
             },
             Record::Once(_, ticket, command) => self.apply_session_command(
@@ -267,14 +262,15 @@ impl Sessions {
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let now = self.time;
+        let Some(session) = self.open.get_mut(&ticket.session) else { return Applied::Expired };
         // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
-        let is_open = |session: &&mut Arc<Session>| feature_level < LEASES || session.expires_at > now;
-        let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
+        if feature_level >= LEASES && session.expires_at <= now {
             return Applied::Expired;
-        };
+        }
+        let session = Arc::make_mut(session);
         let has_command = !command.is_empty();
-        // The owner is checked here as well, because the leader may have appended the entry before it applied the opening of the
-        // session.
+        // The leader has checked the owner too, but it may have appended this entry before it applied the one that opened
+        // the session.
         let permission = self.owners.authorize(ticket.session, caller_info, has_command, feature_level);
         match permission {
             Permission::Denied => return Applied::Expired,
@@ -294,7 +290,8 @@ impl Sessions {
         if permission == Permission::RenewOnly {
             return Applied::without_command(at);
         }
-        let is_keep_alive = feature_level >= LEASES && command.is_empty();
+        let is_keep_alive = feature_level >= LEASES && !has_command;
+        // A command acknowledges the responses below `ticket.oldest`. From level `SESSIONS_END` on, a keep-alive does too.
         let acknowledges_responses = feature_level >= SESSIONS_END || !is_keep_alive;
         if acknowledges_responses {
             session.discard_answers_below(ticket.oldest);
@@ -312,11 +309,12 @@ impl Sessions {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
         let caller = caller_info.map(|caller_info| &caller_info.caller);
-        let answer = on_call(now, Call::Execute(Some(ticket.session), caller, command));
+        let answer = on_call(now, Call::Execute { session: Some(ticket.session), caller, command });
         session.cache_answer(ticket.number, at, answer.clone());
         Applied::Answered { at, answer, is_new: true }
     }
 
+    /// Opens a session. A request that is rejected for lack of space or quota has the result [`Applied::Expired`].
     fn open_session(
         &mut self,
         id: LogIndex,
@@ -360,6 +358,7 @@ impl Sessions {
         on_call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) {
         self.time = self.time.max(time);
+        // Below level `LEASES`, one entry expires any number of sessions.
         let expiries_max =
             if feature_level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
         for _ in 0..expiries_max {
@@ -413,19 +412,21 @@ impl Sessions {
         }
     }
 
-    /// Returns the part of the sessions that is stored in a snapshot.
+    /// Returns the cluster time and the open sessions, for a snapshot. The snapshot stores the owners separately.
     pub(crate) fn table(&self) -> (ClusterTime, &SharedMap<LogIndex, Arc<Session>>) {
         (self.time, &self.open)
     }
 
-    /// Restores the sessions from the part that is stored in a snapshot.
-    pub(crate) fn from_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
+    /// Restores the sessions from the [`table`](Self::table) in a snapshot, without their owners.
+    pub(crate) fn from_table(table: (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
+        let (time, open) = table;
         let by_expiry = open.iter().map(|(id, session)| ((session.expires_at, *id), ())).collect();
         Sessions { time, open, by_expiry, owners: Owners::default() }
     }
 }
 
 impl Session {
+    /// Caches an answer, and discards the oldest ones while the cache exceeds a limit.
     fn cache_answer(&mut self, number: u64, at: Position, answer: Bytes) {
         self.cached_bytes += answer.len();
         self.answers.insert(number, StoredAnswer { at, answer });

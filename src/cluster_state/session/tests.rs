@@ -199,7 +199,7 @@ impl Leases {
             |_, call| {
                 let (news, answer) = match call {
                     Call::SessionEnded(session) => (MachineCall::Ended(session), ""),
-                    Call::Execute(session, _, command) => {
+                    Call::Execute { session, command, .. } => {
                         (MachineCall::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
                     Call::Control(_) => return Bytes::new(),

@@ -1,8 +1,13 @@
 //! Decides what to do about a node, and explains the decision.
 //!
-//! One function computes the decision and its reason, so the action and its explanation cannot differ.
+//! One function computes the decision, a [`Verdict`], for both the action and its explanation, so the two cannot differ.
 //!
 //! A *claimant* is a process that sends heartbeats under a node's ID, but is not the one that the metadata has registered.
+//! A [`Watch`] is what the controller remembers of a node. A `token` identifies a disk, and a `boot` one start of a
+//! process.
+//!
+//! There are two heartbeat timeouts. The short one, `fence_delay`, applies if there is other evidence that a process is gone. The
+//! long one, `silence_max`, applies otherwise.
 
 use core::time::Duration;
 
@@ -22,7 +27,6 @@ const EXPLAINED_TOPICS_MAX: usize = 20;
 const SILENT_AFTER_HEARTBEATS: u32 = 2;
 
 impl Controller {
-    /// Decides what to do about a node.
     pub(super) fn verdict(
         &self,
         now: Instant,
@@ -41,15 +45,17 @@ impl Controller {
             };
         };
         if let Some(claimant) = claimant {
-            // Only one process at a time can lock the disk, so the previous process is gone.
+            // Only one process at a time can lock a disk, so a claimant with the same disk proves that the registered
+            // process is gone.
             let has_same_disk = claimant.process().token == record.token;
-            let is_duplicate = !has_same_disk
+            // Two live processes with different disks use the same node ID.
+            let is_duplicate_id = !has_same_disk
                 && watch
                     .registered_sender
                     .as_ref()
                     .is_some_and(|sender| self.has_recent_heartbeat_from(now, sender));
             match record.state {
-                NodeState::Fenced | NodeState::Active if is_duplicate => return Verdict::Doubled,
+                NodeState::Fenced | NodeState::Active if is_duplicate_id => return Verdict::Doubled,
                 NodeState::Fenced if observation.is_member => {
                     return registration_verdict(claimant, metadata);
                 }
@@ -105,7 +111,7 @@ impl Controller {
         if !self.has_recent_heartbeat_from(now, sender) {
             return Verdict::Away;
         }
-        // Heartbeats do not lift these two kinds of fencing.
+        // After these two kinds of fencing, the node stays fenced until it restarts.
         if matches!(record.reason, FenceReason::Operator | FenceReason::Disk) {
             return Verdict::Barred;
         }
@@ -114,10 +120,12 @@ impl Controller {
         }
         // A node epoch is the log index of the registration.
         let has_applied_registration = sender.heartbeat.applied.value() >= record.epoch.value();
-        if !has_applied_registration || watch.fitness.lacks_state {
+        let is_fetching_state = watch.fitness.lacks_state;
+        if !has_applied_registration || is_fetching_state {
             return Verdict::Behind;
         }
-        // The time since the last heartbeat does not count.
+        // The node is unfenced once its heartbeats have arrived without a gap for the hold time. The time since the last
+        // heartbeat does not count.
         let steady_time = sender.received_at.saturating_since(sender.steady_since);
         let remaining_hold = self.unfence_hold_for(now, record, watch).saturating_sub(steady_time);
         if remaining_hold.is_zero() { Verdict::Unfence } else { Verdict::Held(remaining_hold) }
@@ -147,39 +155,46 @@ impl Controller {
             return Verdict::Relieve;
         }
         let is_dead = swim_state == Some(Life::Dead);
-        // Gossip never declares a removed member dead, so that gets the short timeout, too.
+        // SWIM never declares a node dead that was removed from the Raft group, so such a node gets the short timeout, too.
         let timeout = if is_dead || !is_member { fence_delay } else { silence_max };
         if silence >= timeout {
             return Verdict::Fence(if is_dead { FenceReason::Dead } else { FenceReason::Silent });
         }
-        if watch.fitness.lacks_state
-            && watch.unfit_periods.since.is_some_and(|since| since + silence_max <= now)
+        let is_fetching_state = watch.fitness.lacks_state;
+        if is_fetching_state
+            && let Some(unfit_since) = watch.unfit_periods.since
+            && unfit_since + silence_max <= now
         {
             // The node has been fetching its state for too long. `New` is the closest reason: released clients decode the
             // metadata, and would fail on a new variant of `FenceReason`.
             return Verdict::Fence(FenceReason::New);
         }
         let is_silent = silence >= self.settings.beat_interval.saturating_mul(SILENT_AFTER_HEARTBEATS);
-        if is_silent { Verdict::Silent(timeout - silence) } else { Verdict::Well }
+        let time_until_fencing = timeout - silence;
+        if is_silent { Verdict::Silent(time_until_fencing) } else { Verdict::Well }
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
     pub(super) fn silent_for(&self, now: Instant, watch: &Watch) -> Duration {
-        let silent_since = watch
-            .last_heartbeat()
-            .map_or(self.observing_since, |received_at| received_at.max(self.observing_since));
+        let silent_since = match watch.last_heartbeat() {
+            Some(received_at) => received_at.max(self.observing_since),
+            None => self.observing_since,
+        };
         now.saturating_since(silent_since)
     }
 
-    /// Returns how long a fenced node must send heartbeats before it is unfenced.
+    /// Returns the hold time: how long a fenced node must send heartbeats before it is unfenced.
     pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
         let settings = &self.settings;
-        let recent_fencing_count = watch.flaps_now(now, settings.calm);
+        let fencing_half_life = settings.calm;
+        let recent_fencing_count = watch.flaps_now(now, fencing_half_life);
+        // A newly registered node is unfenced at once, unless it has been flapping.
         if recent_fencing_count == 0 && record.reason == FenceReason::New {
             return Duration::ZERO;
         }
-        Backoff::new(settings.unfence_hold, settings.unfence_hold_max)
-            .after_retries(recent_fencing_count.saturating_sub(1))
+        // Each recent fencing after the first doubles the hold time.
+        let doublings = recent_fencing_count.saturating_sub(1);
+        Backoff::new(settings.unfence_hold, settings.unfence_hold_max).after_retries(doublings)
     }
 
     /// Explains the decision about a node.
@@ -229,6 +244,7 @@ impl Controller {
         let watch = self.watches.get(&node)?;
         if *verdict == Verdict::Register {
             let mut registration = watch.claimant.as_ref()?.heartbeat.registration.clone();
+            // This is a compare-and-set: the command names the node's current epoch, if it has one.
             registration.known = metadata.node(node).map(|record| record.epoch);
             return Some(Command::RegisterNode(registration));
         }
@@ -266,9 +282,11 @@ fn registration_verdict(claimant: &HeartbeatSender, metadata: &Metadata) -> Verd
     if supports_level { Verdict::Register } else { Verdict::Outdated }
 }
 
-/// Returns the state of the registered process in SWIM. News of another process of the node does not count.
+/// Returns the state of the registered process in SWIM, or `None` if SWIM knows no process of the node, or another one.
 fn swim_state_of(record: &NodeRecord, observation: NodeObservation) -> Option<Life> {
-    let hint = observation.hint?;
+    let swim_member = observation.hint?;
+    // SWIM carries only the low 32 bits of a boot ID.
     let boot_low_bits = record.boot.value() & u64::from(u32::MAX);
-    (u64::from(hint.boot) == boot_low_bits).then_some(hint.life)
+    let is_registered_process = u64::from(swim_member.boot) == boot_low_bits;
+    is_registered_process.then_some(swim_member.life)
 }

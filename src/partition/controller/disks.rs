@@ -1,6 +1,8 @@
 //! What the controller knows of the nodes' disks: their free space, the sizes of partitions, and the progress of copies.
 //!
-//! While there are moves, it sends each active node a [`DiskQuery`] in every heartbeat interval. An idle cluster sends none.
+//! A *move* is a reassignment of a partition. For each replica that it adds, it makes a *copy* from the partition's leader (the
+//! source) to the new node (the target). While there are moves, the controller sends each active node a [`DiskQuery`] in every
+//! heartbeat interval. An idle cluster sends none.
 //!
 //! A partition fits on a node if a tenth of the node's capacity stays free after it and all other copies to that node. The
 //! free space of a node is unlimited if its store does not measure it, or if it runs a release that does not respond.
@@ -71,19 +73,20 @@ pub(crate) struct LogReport {
 /// The latest reports of the nodes' disks, and the copies in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Disks {
-    /// Whether the caller delivers queries. Otherwise nothing is known, and everything fits.
+    /// Whether the controller's driver delivers queries to the nodes. If not, no report arrives, and every partition counts
+    /// as fitting.
     pub(super) is_connected: bool,
-    /// Queries that the caller has not taken yet.
+    /// Queries that the driver has not taken yet, with their recipients.
     pub(super) queries: Vec<(NodeId, DiskQuery)>,
-    /// The nodes that were queried.
+    /// The disk of each node that was queried.
     nodes: SortedMap<NodeId, Disk>,
-    /// The nodes that have responded since the last search for repairs.
+    /// The nodes that have sent a report since the last [`reset_liveness`](Disks::reset_liveness).
     responsive_nodes: BTreeSet<NodeId>,
     /// The leader's log of each partition.
     leader_logs: SortedMap<PartitionId, LeaderLog>,
-    /// The new replicas that are not in sync yet.
+    /// The new replicas that are not in sync yet, by partition and target.
     copies: SortedMap<(PartitionId, NodeId), CopyProgress>,
-    /// Pairs of a source and a target between which a copy has failed.
+    /// The backoffs after failed copies, by source and target.
     backoffs: SortedMap<(NodeId, NodeId), CopyBackoff>,
 }
 
@@ -105,15 +108,16 @@ struct CopyBackoff {
 /// Whether copies start during a [`CopyBackoff`].
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 enum Retry {
-    /// The target was full, so a copy may start as soon as it has free space.
+    /// The copy failed because the target was full. Another one may start as soon as the target has free space.
     Allowed,
-    /// A copy has started, and the backoff is remembered until that copy ends. If the target fills up again, it must
-    /// be reporting free space that it cannot use, as under a quota, and the next backoff is `Forbidden`.
+    /// That second copy has started, and the backoff is kept until it ends. If the target fills up again, it must be
+    /// reporting free space that it cannot use, as under a quota, so the next backoff is `Forbidden`.
     Started,
     /// No copy starts before the backoff ends.
     Forbidden,
 }
 
+/// The space on a node's disk, according to its last report and the copies that have started since.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Disk {
     /// Reports that were requested before this time are ignored, because they lack the copies that have started since.
@@ -147,7 +151,7 @@ impl Disks {
             let DiskReport { sent_at, capacity, pending_bytes, .. } = report;
             *disk = Disk { valid_from: sent_at, has_reported: true, capacity, pending_bytes };
         }
-        // A report covers the two lists of its query.
+        // A valid report has at most one log for each partition in `led` and in `incoming`.
         for (id, log) in report.logs.into_iter().take(2 * QUERIED_MAX) {
             if metadata.partition(id).is_some_and(|partition| partition.leader == Some(node)) {
                 self.leader_logs.insert(id, LeaderLog { log, reported_at: now });
@@ -159,7 +163,9 @@ impl Disks {
         }
     }
 
-    /// Tracks the copies of these partitions. A copy that no node reports on counts as advancing while its nodes are active.
+    /// Replaces the tracked copies with those of the partitions in `reassigning`, and drops the backoffs that have ended.
+    ///
+    /// If no report is expected of a target, its copy counts as advancing while the target is active and the source is usable.
     pub(super) fn track_copies(
         &mut self,
         now: Instant,
@@ -180,10 +186,15 @@ impl Disks {
             }
         }
         self.backoffs.retain(|(_, target), backoff| {
-            let is_retrying =
-                || backoff.retry == Retry::Started && self.copies.keys().any(|(_, node)| node == target);
-            let is_target_unchanged = backoff.record_version == record_version(*target, metadata);
-            is_target_unchanged && (now < backoff.until || is_retrying())
+            if backoff.record_version != record_version(*target, metadata) {
+                return false;
+            }
+            if now < backoff.until {
+                return true;
+            }
+            // An expired backoff is kept while its retry is in progress.
+            backoff.retry == Retry::Started
+                && self.copies.keys().any(|(_, copy_target)| copy_target == target)
         });
     }
 
@@ -207,20 +218,22 @@ impl Disks {
             self.nodes.entry(node).or_default();
             queries.insert(node, DiskQuery { sent_at: now, ..DiskQuery::default() });
         }
-        for (id, node) in self.copies.keys() {
-            if let Some(query) = queries.get_mut(node) {
+        for (id, target) in self.copies.keys() {
+            if let Some(query) = queries.get_mut(target) {
                 query.incoming.push((*id, self.partition_bytes(*id)));
             }
         }
-        let is_stale = |id: &&PartitionId| {
-            self.leader_logs.get(*id).is_none_or(|leader_log| {
+        let is_size_stale = |id: &PartitionId| {
+            self.leader_logs.get(id).is_none_or(|leader_log| {
                 leader_log.reported_at + heartbeat_interval.saturating_mul(SIZE_REFRESH_HEARTBEATS) <= now
             })
         };
         let copying_partitions: BTreeSet<&PartitionId> = self.copies.keys().map(|(id, _)| id).collect();
-        for id in copying_partitions.into_iter().chain(waiting_partitions.iter().filter(is_stale)) {
-            let leader = metadata.partition(*id).and_then(|partition| partition.leader);
-            if let Some(query) = leader.and_then(|leader| queries.get_mut(&leader))
+        let stale_partitions = waiting_partitions.iter().filter(|id| is_size_stale(id));
+        for id in copying_partitions.into_iter().chain(stale_partitions) {
+            if let Some(partition) = metadata.partition(*id)
+                && let Some(leader) = partition.leader
+                && let Some(query) = queries.get_mut(&leader)
                 && query.led.len() < QUERIED_MAX
             {
                 query.led.push(*id);
@@ -242,7 +255,8 @@ impl Disks {
         self.responsive_nodes.clear();
     }
 
-    /// Returns whether a node is known to run. One that has just crashed still counts as active and in sync.
+    /// Returns whether a recent report shows that a node is running, or no report is expected of it. The metadata cannot
+    /// show this, because a node that has just crashed still counts as active and in sync there.
     pub(super) fn is_confirmed_alive(&self, node: NodeId, metadata: &Metadata) -> bool {
         self.responsive_nodes.contains(&node) || self.expects_no_report(node, metadata)
     }
@@ -260,14 +274,13 @@ impl Disks {
         has_size && (has_capacity_report || self.expects_no_report(target, metadata))
     }
 
-    /// Returns what is known to be in the way of a copy from `source` to `target`.
+    /// Returns what is known to prevent a copy from `source` to `target`.
     pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
         if self.is_leader_log_damaged(id) {
             return Some(MoveObstacle::Damaged);
         }
-        if self
-            .available_bytes(target)
-            .is_some_and(|available_bytes| available_bytes <= self.partition_bytes(id))
+        if let Some(available_bytes) = self.available_bytes(target)
+            && available_bytes <= self.partition_bytes(id)
         {
             return Some(MoveObstacle::NoRoom(target));
         }
@@ -297,7 +310,7 @@ impl Disks {
 
     /// Starts no copy from `source` to `target` before `until`, unless `target` restarts or is fenced meanwhile.
     ///
-    /// A target that is full gets a second attempt.
+    /// If the copy failed because the target is full, one more attempt is allowed before then.
     pub(super) fn back_off(&mut self, source: NodeId, target: NodeId, until: Instant, metadata: &Metadata) {
         let has_retry_left =
             self.backoffs.get(&(source, target)).is_none_or(|backoff| backoff.retry == Retry::Allowed);
@@ -315,7 +328,9 @@ impl Disks {
         id: PartitionId,
         partition: &Partition,
     ) -> impl Iterator<Item = (NodeId, Instant)> {
-        partition.adding().filter_map(move |node| Some((node, self.copies.get(&(id, node))?.advanced_at)))
+        partition
+            .adding()
+            .filter_map(move |target| self.copies.get(&(id, target)).map(|copy| (target, copy.advanced_at)))
     }
 
     pub(super) fn progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
@@ -365,8 +380,8 @@ impl Disks {
 
     /// Returns whether no report is expected of a node.
     ///
-    /// A node that registers a feature level without disk reports may still run a new release that is pinned to that level. So
-    /// it counts as silent only after it has been queried without a response.
+    /// A node that registers a feature level below [`DISK_REPORTS`] may still run a new release that is pinned to that level, and
+    /// report. So it is exempt only if it has been queried and has not responded.
     fn expects_no_report(&self, node: NodeId, metadata: &Metadata) -> bool {
         if !self.is_connected {
             return true;
