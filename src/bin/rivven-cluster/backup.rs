@@ -15,7 +15,7 @@ use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, O
 use tokio::io::AsyncWrite;
 use tokio::time::{sleep, timeout};
 
-use crate::offline::{DataDirOptions, open};
+use crate::offline::{DataDirOptions, open_store};
 use crate::output::Failure;
 use crate::plural::counted;
 use crate::recover::list_partitions;
@@ -65,26 +65,26 @@ pub async fn backup(options: &Options) -> Result<(), Failure> {
             "standard output is a terminal: redirect it, and run `kubectl exec` without -t".to_owned(),
         ));
     }
-    let (source, report) = options.save(out_path).await?;
+    let (source, report) = options.take_backup(out_path).await?;
     for gap in &report.gaps {
         eprintln!("MISSING: {gap}");
     }
     for topic in &report.deleted_topics {
         eprintln!("topic {topic:?} was deleted during the backup, and is not in it");
     }
-    let Contents { owner, last: last_index, partitions, record_bytes } = &report.contents;
+    let Contents { owner, last: last_index, partitions: partition_count, record_bytes } = &report.contents;
     let node = owner.node;
     let cluster = &owner.cluster;
     let summary = match source {
         Source::Cluster => format!(
             "saved cluster {cluster} from node {node}, up to index {last_index}; {} with {record_bytes} bytes of records",
-            counted(partitions, "partition")
+            counted(partition_count, "partition")
         ),
         Source::StoppedNode => {
             warn_of_missing_writes(&report);
             format!(
                 "saved node {node} of cluster {cluster}, up to index {last_index}; {} with {record_bytes} bytes of records",
-                counted(partitions, "replica")
+                counted(partition_count, "replica")
             )
         }
     };
@@ -122,28 +122,28 @@ enum OnlineFailure {
     /// Some records cannot be read.
     Incomplete(Failure),
     /// The backup has failed for another reason.
-    Failed(Failure),
+    Other(Failure),
 }
 
 impl From<OnlineFailure> for Failure {
     fn from(failure: OnlineFailure) -> Failure {
         let (OnlineFailure::Unavailable(failure)
         | OnlineFailure::Incomplete(failure)
-        | OnlineFailure::Failed(failure)) = failure;
+        | OnlineFailure::Other(failure)) = failure;
         failure
     }
 }
 
 impl Options {
-    async fn save(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
-        let Some(config_path) = self.data_dir.config() else {
+    async fn take_backup(&self, out_path: Option<&Path>) -> Result<(Source, Report), Failure> {
+        let Some(config_path) = self.data_dir.config_path() else {
             // `--data-dir` was given.
             return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
         };
-        if let Some(node_file) = self.stopped_node(config_path)? {
-            match self.back_up_other_members(&node_file, out_path).await {
+        if let Some(node_file) = self.fallback_node(config_path)? {
+            match self.back_up_through_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
-                Err(OnlineFailure::Failed(failure)) => return Err(failure),
+                Err(OnlineFailure::Other(failure)) => return Err(failure),
                 // An incomplete backup falls back to the stopped node only if it went to a file, because standard output
                 // cannot be rewound, and only on a host without an operator certificate.
                 Err(OnlineFailure::Incomplete(failure))
@@ -161,11 +161,11 @@ impl Options {
                 Err(OnlineFailure::Unavailable(_) | OnlineFailure::Incomplete(_)) => {}
             }
         }
-        Ok((Source::Cluster, self.back_up_cluster(&self.client(&self.addresses)?, out_path).await?))
+        Ok((Source::Cluster, self.back_up_cluster(&self.open_client(&self.addresses)?, out_path).await?))
     }
 
     /// Returns the node whose data directory may be saved if the cluster is unavailable.
-    fn stopped_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
+    fn fallback_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
         if !self.addresses.is_empty() || self.operator.is_some() || ClientFile::is_at(config_path) {
             return Ok(None);
         }
@@ -174,7 +174,7 @@ impl Options {
     }
 
     /// Backs up the cluster of a stopped node, if its other members have a quorum.
-    async fn back_up_other_members(
+    async fn back_up_through_other_members(
         &self,
         node_file: &NodeFile,
         out_path: Option<&Path>,
@@ -185,13 +185,14 @@ impl Options {
         if other_addresses.is_empty() {
             return Err(unavailable("the node is stopped, and knows no other member".to_owned()));
         }
-        let client = self.client(&other_addresses).map_err(OnlineFailure::Unavailable)?;
+        let client = self.open_client(&other_addresses).map_err(OnlineFailure::Unavailable)?;
         let time_limit = QUORUM_TIMEOUT.min(self.timeout);
         // Reading the metadata is linearizable, so it succeeds only if a leader has a quorum.
         let reason = match timeout(time_limit, client.metadata()).await {
             // Scripts on a host without an operator certificate rely on getting the records of its node.
             Ok(Ok((_, metadata)))
-                if self.uses_node_certificate(&node_file.path) && has_only_copy(node_file, &metadata) =>
+                if self.uses_node_certificate(&node_file.path)
+                    && has_only_complete_copy(node_file, &metadata) =>
             {
                 "only the stopped node has all records of some partitions".to_owned()
             }
@@ -208,25 +209,23 @@ impl Options {
         client: &Client,
         out_path: Option<&Path>,
     ) -> Result<Report, OnlineFailure> {
-        let mut stdout = TrackedStdout { out: tokio::io::stdout(), has_begun: false };
-        tokio::spawn(announce_leaderless(client.clone()));
-        let report = match out_path {
+        let mut stdout = TrackedStdout { out: tokio::io::stdout(), has_written: false };
+        tokio::spawn(report_leaderless_partitions(client.clone()));
+        let backup_result = match out_path {
             Some(path) => client.back_up_to_file(path, self.on_gap()).await,
             None => client.back_up(&mut stdout, self.on_gap()).await,
         };
         client.close();
-        match report {
+        match backup_result {
             Ok(report) => Ok(report),
-            Err(OnlineBackupError::Client(error)) if !stdout.has_begun => {
+            Err(OnlineBackupError::Client(error)) if !stdout.has_written => {
                 Err(OnlineFailure::Unavailable(error.into()))
             }
             Err(OnlineBackupError::Backup(gap @ BackupError::Gap(_))) => {
                 Err(OnlineFailure::Incomplete(gap.into()))
             }
-            Err(OnlineBackupError::Backup(error)) => {
-                Err(OnlineFailure::Failed(self.failure_with_path(error)))
-            }
-            Err(error) => Err(OnlineFailure::Failed(error.into())),
+            Err(OnlineBackupError::Backup(error)) => Err(OnlineFailure::Other(self.failure_with_path(error))),
+            Err(error) => Err(OnlineFailure::Other(error.into())),
         }
     }
 
@@ -238,14 +237,14 @@ impl Options {
     fn uses_node_certificate(&self, config_path: &Path) -> bool {
         self.operator.is_none()
             && config_path.exists()
-            && !file::operator(config_path).with_added_extension("pem").exists()
+            && !file::operator_key_stem(config_path).with_added_extension("pem").exists()
     }
 
     /// Opens a client for the `addresses_override`, or for those of the configuration file if there are none.
-    fn client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
-        let config_path = self.data_dir.config().unwrap_or(Path::new(file::default()));
+    fn open_client(&self, addresses_override: &[PeerName]) -> Result<Client, Failure> {
+        let config_path = self.data_dir.config_path().unwrap_or(Path::new(file::default_path()));
         // The path of the operator's certificate and key, without the extension.
-        let key_stem = self.operator.clone().unwrap_or_else(|| file::operator(config_path));
+        let key_stem = self.operator.clone().unwrap_or_else(|| file::operator_key_stem(config_path));
         let client_file = match self.operator.as_deref() {
             Some(path) if ClientFile::is_at(path) => Some(path),
             _ if ClientFile::is_at(config_path) => Some(config_path),
@@ -255,37 +254,41 @@ impl Options {
             let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
             let addresses =
                 if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() };
-            let client = self.open_client(CredentialFiles::single(path), addresses)?;
+            let client = self.open_client_with(CredentialFiles::single(path), addresses)?;
             if let Some(lineage) = lineage {
                 client.expect_lineage(lineage);
             }
             return Ok(client);
         }
-        let certificate = key_stem.with_added_extension("pem");
-        let key = key_stem.with_added_extension("key");
+        let certificate_path = key_stem.with_added_extension("pem");
+        let key_path = key_stem.with_added_extension("key");
         let uses_node_certificate = self.uses_node_certificate(config_path);
-        if !certificate.exists() && !uses_node_certificate {
+        if !certificate_path.exists() && !uses_node_certificate {
             return Err(Failure(format!(
                 "{} does not exist: the backup of a running cluster needs an operator certificate; pass it with --operator",
-                certificate.display()
+                certificate_path.display()
             )));
         }
         if !addresses_override.is_empty() && !config_path.exists() {
-            let files = CredentialFiles { authority: key_stem.with_file_name("ca.pem"), certificate, key };
-            return self.open_client(files, addresses_override.to_vec());
+            let files = CredentialFiles {
+                authority: key_stem.with_file_name("ca.pem"),
+                certificate: certificate_path,
+                key: key_path,
+            };
+            return self.open_client_with(files, addresses_override.to_vec());
         }
         let node_file = file::read(config_path)?;
         let tls = &node_file.runnable.tls;
         let files = if uses_node_certificate { tls.files() } else { file::credential_files(&key_stem, tls) };
         let addresses =
             if addresses_override.is_empty() { node_file.addresses() } else { addresses_override.to_vec() };
-        let client = self.open_client(files, addresses)?;
+        let client = self.open_client_with(files, addresses)?;
         // Makes the client refuse other lineages, and dial the node of this host where it listens.
         node_file.direct(&client);
         Ok(client)
     }
 
-    fn open_client(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
+    fn open_client_with(&self, files: CredentialFiles, addresses: Vec<PeerName>) -> Result<Client, Failure> {
         let credentials = files.read()?;
         let config = ClientConfig { addresses: addresses.clone(), timeout: self.timeout };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
@@ -297,7 +300,7 @@ impl Options {
     fn back_up_stopped_node(&self, out_path: Option<&Path>) -> Result<Report, Failure> {
         let on_gap = self.on_gap();
         let (path, owner) = self.data_dir.path_and_owner()?;
-        let mut storage = open(&path, &owner)?;
+        let mut storage = open_store(&path, &owner)?;
         // Only a state on disk needs the state machine, which only the binary of the application has.
         let state_machine = None;
         let backup_result = match out_path {
@@ -321,7 +324,7 @@ impl Options {
 }
 
 /// Names the partitions for which a backup waits. A backup that merely has much to copy stays silent.
-async fn announce_leaderless(client: Client) {
+async fn report_leaderless_partitions(client: Client) {
     sleep(NOTICE_AFTER).await;
     let Ok((_, metadata)) = client.metadata().await else { return };
     let topic_and_number = |id: PartitionId| Some((metadata.topic(id.topic)?.spec.name.clone(), id.number));
@@ -344,7 +347,7 @@ fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
 }
 
 /// Returns whether some partition is complete on no other node.
-fn has_only_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
+fn has_only_complete_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
     let all_others_stay = |_| true;
     metadata.partitions_lost_with(node_file.settings.node_id, all_others_stay).next().is_some()
 }
@@ -358,12 +361,12 @@ fn is_stopped(node_file: &NodeFile) -> bool {
 /// Standard output, with a flag for the first write. After that write, the command cannot fall back to another backup.
 struct TrackedStdout {
     out: tokio::io::Stdout,
-    has_begun: bool,
+    has_written: bool,
 }
 
 impl AsyncWrite for TrackedStdout {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.has_begun = true;
+        self.has_written = true;
         Pin::new(&mut self.out).poll_write(cx, bytes)
     }
 

@@ -37,7 +37,7 @@ pub struct Options {
     ttl: Option<u64>,
 }
 
-pub fn make(options: &Options) -> Result<(), Failure> {
+pub fn create(options: &Options) -> Result<(), Failure> {
     let directory = &options.out;
     std::fs::create_dir_all(directory)
         .map_err(|error| Failure(format!("cannot create {}: {error}", directory.display())))?;
@@ -71,13 +71,18 @@ pub fn make(options: &Options) -> Result<(), Failure> {
     };
     for node in &options.nodes {
         let id = NodeId::new(*node).ok_or_else(|| Failure("0 is not a node id: use 1 or more".to_owned()))?;
-        issue(&authority, options, Caller::Node(id), &format!("node-{node}"))?;
+        issue_files(&authority, options, Caller::Node(id), &format!("node-{node}"))?;
     }
-    issue(&authority, options, Caller::Client, "client")?;
-    issue(&authority, options, Caller::Operator, "operator")
+    issue_files(&authority, options, Caller::Client, "client")?;
+    issue_files(&authority, options, Caller::Operator, "operator")
 }
 
-fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -> Result<(), Failure> {
+fn issue_files(
+    authority: &Authority,
+    options: &Options,
+    caller: Caller,
+    file_stem: &str,
+) -> Result<(), Failure> {
     let identity = Identity { caller, cluster: options.cluster.clone() };
     let credentials = match options.ttl.map(Duration::from_secs) {
         Some(ttl) => {
@@ -85,19 +90,22 @@ fn issue(authority: &Authority, options: &Options, caller: Caller, name: &str) -
         }
         None => authority.issue(identity.clone())?,
     };
-    let certificate = options.out.join(name).with_extension("pem");
-    let key = options.out.join(name).with_extension("key");
-    if is_world_readable(&key) {
-        std::fs::set_permissions(&key, Permissions::from_mode(0o600)).map_err(|error| {
-            Failure(format!("every user can read {}, and its mode cannot be changed: {error}", key.display()))
+    let certificate_path = options.out.join(file_stem).with_extension("pem");
+    let key_path = options.out.join(file_stem).with_extension("key");
+    if is_world_readable(&key_path) {
+        std::fs::set_permissions(&key_path, Permissions::from_mode(0o600)).map_err(|error| {
+            Failure(format!(
+                "every user can read {}, and its mode cannot be changed: {error}",
+                key_path.display()
+            ))
         })?;
         eprintln!(
             "note: every user could read {}, so it now has mode 0600; share it through its group instead",
-            key.display()
+            key_path.display()
         );
     }
-    credentials.write(&certificate, &key)?;
-    println!("created {} and {}, for {identity}", certificate.display(), key.display());
+    credentials.write(&certificate_path, &key_path)?;
+    println!("created {} and {}, for {identity}", certificate_path.display(), key_path.display());
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use crate::plural::counted;
 use crate::waiting::with_wait_notice;
 
 /// A DNS lookup that takes longer than this suggests that the first name server is down.
-const SLOW_LOOKUP: Duration = Duration::from_secs(2);
+const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Validate a configuration file and print the effective settings.
 ///
@@ -28,7 +28,7 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Time to wait for DNS. A system usually waits 5 s for each name server that is down.
     #[arg(long, default_value = "20s", value_parser = crate::values::duration, value_name = "TIME")]
@@ -50,19 +50,19 @@ impl Finding {
 }
 
 pub async fn check(options: &Options) -> Result<(), Failure> {
-    let file = crate::file::read(&options.config)?;
-    let credentials = file.credentials();
+    let node_file = crate::file::read(&options.config)?;
+    let credentials = node_file.credentials();
     // A key may have been pasted in place of a path.
-    for line in file.effective().lines() {
+    for line in node_file.effective().lines() {
         println!("{}", redact(line));
     }
-    for warning in file.warnings() {
+    for warning in node_file.warnings() {
         eprintln!("warning: {warning}");
     }
     let mut problem_count = 0;
     let dns_findings =
-        with_wait_notice("DNS to resolve the addresses", check_dns_names(&file, options.timeout)).await;
-    for Finding { subject, result } in check_host(&file, credentials).into_iter().chain(dns_findings) {
+        with_wait_notice("DNS to resolve the addresses", check_dns_names(&node_file, options.timeout)).await;
+    for Finding { subject, result } in check_host(&node_file, credentials).into_iter().chain(dns_findings) {
         match result {
             Ok(description) => eprintln!("{subject}: {description}"),
             Err(problem) => {
@@ -81,31 +81,34 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
 ///
 /// They are only warnings, because a port may be freed, or a DNS record created, before the node runs.
 pub async fn warn_of_problems(path: &Path) {
-    let Ok(file) = NodeFile::read(path) else { return };
-    let Ok(credentials) = file.runnable.tls.files().read() else { return };
+    let Ok(node_file) = NodeFile::read(path) else { return };
+    let Ok(credentials) = node_file.runnable.tls.files().read() else { return };
     // If DNS is slow, its findings are left out.
-    let dns_findings = timeout(SLOW_LOOKUP, check_dns_names(&file, Duration::MAX)).await.unwrap_or_default();
-    for Finding { subject, result } in check_host(&file, Ok(credentials)).into_iter().chain(dns_findings) {
+    let dns_findings =
+        timeout(SLOW_LOOKUP_THRESHOLD, check_dns_names(&node_file, Duration::MAX)).await.unwrap_or_default();
+    for Finding { subject, result } in check_host(&node_file, Ok(credentials)).into_iter().chain(dns_findings)
+    {
         if let Err(problem) = result {
             eprintln!("warning: {subject}: {problem}");
         }
     }
 }
 
-fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
-    let NodeFile { settings, runnable, authority: authority_dir, .. } = file;
+fn check_host(node_file: &NodeFile, credentials: Result<Credentials, NodeFileError>) -> Vec<Finding> {
+    let NodeFile { settings, runnable, authority: authority_dir, .. } = node_file;
     let certificate_result = credentials.as_ref().map_err(ToString::to_string).and_then(|credentials| {
         credentials.verify().map_err(|error| error.to_string())?;
         let bootstraps = false;
-        let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), bootstraps);
-        launch.check().map_err(|error| error.to_string())?;
+        let node_builder = prepare(settings.clone(), runnable.clone(), credentials.clone(), bootstraps);
+        node_builder.check().map_err(|error| error.to_string())?;
         Ok(credentials.identity().to_string())
     });
     let mut findings =
         vec![Finding::new(redact(&runnable.tls.cert.display().to_string()), certificate_result)];
     let credentials = credentials.ok();
     // Only the certificate tells to which cluster the data must belong.
-    let data_state = credentials.as_ref().map(|credentials| file.data_state(&credentials.identity().cluster));
+    let data_state =
+        credentials.as_ref().map(|credentials| node_file.data_state(&credentials.identity().cluster));
     let check_port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
         Ok(()) => Ok("available on this host".to_owned()),
         Err(error) if error.kind() == ErrorKind::AddrInUse && data_state == Some(DataState::InUse) => {
@@ -132,7 +135,7 @@ fn check_host(file: &NodeFile, credentials: Result<Credentials, NodeFileError>) 
         ));
     }
     let data_dir_result = match data_state {
-        Some(data_state) => check_data(file, &data_state),
+        Some(data_state) => check_data_dir(node_file, &data_state),
         None => check_writable(&runnable.data_dir).map(|()| "this user can write to it".to_owned()),
     };
     findings.push(Finding::new(format!("data_dir {}", runnable.data_dir.display()), data_dir_result));
@@ -167,10 +170,10 @@ pub fn check_is_local(address: SocketAddr) -> Result<(), String> {
     bind_result.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
 }
 
-fn check_data(file: &NodeFile, data_state: &DataState) -> Result<String, String> {
-    let path = &file.runnable.data_dir;
-    let node = file.settings.node_id;
-    if file.has_lost_its_data() {
+fn check_data_dir(node_file: &NodeFile, data_state: &DataState) -> Result<String, String> {
+    let path = &node_file.runnable.data_dir;
+    let node = node_file.settings.node_id;
+    if node_file.has_lost_its_data() {
         return Err(NodeFileError::DataLost(path.clone()).to_string());
     }
     let description = match data_state {
@@ -214,13 +217,13 @@ fn check_writable(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-async fn check_dns_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
-    let NodeFile { settings, runnable, .. } = file;
+async fn check_dns_names(node_file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
+    let NodeFile { settings, runnable, .. } = node_file;
     let gossip_seeds = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
     let peers = settings.peers.iter().chain(gossip_seeds).map(|peer| (format!("peer {peer}"), peer));
     let advertised_subject = format!("advertise_address {}", runnable.advertise_address);
     let mut names = Vec::new();
-    if let Ok(own_address) = file.own_address() {
+    if let Ok(own_address) = node_file.own_address() {
         names.push((advertised_subject.clone(), own_address));
     }
     names.extend(peers);
@@ -230,17 +233,17 @@ async fn check_dns_names(file: &NodeFile, time_limit: Duration) -> Vec<Finding> 
     for (subject, lookup) in lookups {
         findings.push(Finding::new(subject, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
     }
-    if let Err(problem) = check_advertise_address(file) {
+    if let Err(problem) = check_advertise_address(node_file) {
         findings.push(Finding::new(advertised_subject, Err(problem)));
     }
     findings
 }
 
 /// Checks that the peers can reach the node at its advertised address, as far as the configuration tells.
-fn check_advertise_address(file: &NodeFile) -> Result<(), String> {
-    let settings = &file.settings;
-    let address = &file.runnable.advertise_address;
-    file.own_address().map_err(|error| error.to_string())?;
+fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
+    let settings = &node_file.settings;
+    let address = &node_file.runnable.advertise_address;
+    node_file.own_address().map_err(|error| error.to_string())?;
     check_address(address)?;
     let has_remote_peers = !settings.peers.iter().all(PeerName::is_local);
     if address.is_local() && has_remote_peers {
@@ -267,11 +270,11 @@ async fn resolve(name: PeerName, bind_address: SocketAddr, time_limit: Duration)
         bind_address.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind_address.is_ipv4()
     };
     if !addresses.iter().any(has_usable_family)
-        && let Some(first) = addresses.first()
+        && let Some(first_address) = addresses.first()
     {
         let advice = format!("use bind_address \"[::]:{}\" for both", bind_address.port());
         return Err(format!(
-            "{first} and bind_address {bind_address} are of different IP versions: {advice}"
+            "{first_address} and bind_address {bind_address} are of different IP versions: {advice}"
         ));
     }
     if addresses.is_empty() {
@@ -279,7 +282,7 @@ async fn resolve(name: PeerName, bind_address: SocketAddr, time_limit: Duration)
     }
     let lookup_time = began_at.elapsed();
     let mut text = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    if lookup_time > SLOW_LOOKUP {
+    if lookup_time > SLOW_LOOKUP_THRESHOLD {
         text += &format!(" (after {} s: is the first name server down?)", lookup_time.as_secs());
     }
     Ok(text)

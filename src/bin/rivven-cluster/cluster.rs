@@ -37,7 +37,7 @@ pub struct SoftStateChange {
     pub node: u64,
     pub soft_state: SoftState,
     /// When this process read the event.
-    pub at: Instant,
+    pub observed_at: Instant,
 }
 
 /// The processes, their directory and their certificates. Dropping it kills what still runs.
@@ -49,14 +49,14 @@ pub struct Cluster {
     directory: tempfile::TempDir,
     /// The CA that signs the certificates of the nodes and clients.
     authority: Authority,
-    peer_addresses: SortedMap<u64, PeerName>,
+    addresses_by_node: SortedMap<u64, PeerName>,
     /// Address of the leader, after [`Cluster::wait_for_leader`].
-    leader: Option<PeerName>,
+    leader_address: Option<PeerName>,
     /// The latest process of each node, by node ID.
     processes: SortedMap<u64, Child>,
     /// Cloned for each task that reads the output of a process.
     soft_state_sender: mpsc::UnboundedSender<SoftStateChange>,
-    soft_states: mpsc::UnboundedReceiver<SoftStateChange>,
+    soft_state_receiver: mpsc::UnboundedReceiver<SoftStateChange>,
 }
 
 impl Cluster {
@@ -72,13 +72,13 @@ impl Cluster {
         extra_config: &str,
     ) -> Result<Cluster, Failure> {
         let no_wrapper = Vec::new();
-        Cluster::start_under(no_wrapper, program, parent_dir, &|_| extra_config.to_owned()).await
+        Cluster::start_wrapped(no_wrapper, program, parent_dir, &|_| extra_config.to_owned()).await
     }
 
     /// Starts nodes like [`Cluster::start_program`], through a `wrapper` command that runs each node in the wrapper's process.
     ///
     /// `extra_config` returns the text to append to the configuration of the node with the given address.
-    pub async fn start_under(
+    pub async fn start_wrapped(
         wrapper: Vec<OsString>,
         program: &Path,
         parent_dir: &Path,
@@ -87,8 +87,8 @@ impl Cluster {
         let directory = tempfile::Builder::new().prefix("rivven-").tempdir_in(parent_dir)?;
         let authority = Authority::generate(CLUSTER_NAME)?;
         authority.write(directory.path())?;
-        let (soft_state_sender, soft_states) = mpsc::unbounded_channel();
-        let peer_addresses = free_addresses()?;
+        let (soft_state_sender, soft_state_receiver) = mpsc::unbounded_channel();
+        let addresses_by_node = find_free_addresses()?;
         let program = program.to_owned();
         let processes = SortedMap::new();
         let mut cluster = Cluster {
@@ -96,26 +96,26 @@ impl Cluster {
             wrapper,
             directory,
             authority,
-            peer_addresses,
-            leader: None,
+            addresses_by_node,
+            leader_address: None,
             processes,
             soft_state_sender,
-            soft_states,
+            soft_state_receiver,
         };
         for node in NODE_IDS {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.directory.path(), &format!("node-{node}"))?;
             fs::write(
                 cluster.config_path(node),
-                cluster.config(node) + &extra_config(&cluster.peer_addresses[&node]),
+                cluster.config_text(node) + &extra_config(&cluster.addresses_by_node[&node]),
             )?;
-            cluster.restart(node).await?;
+            cluster.start_node(node).await?;
         }
         Ok(cluster)
     }
 
     /// Starts the process of a node.
-    pub async fn restart(&mut self, node: u64) -> Result<(), Failure> {
+    pub async fn start_node(&mut self, node: u64) -> Result<(), Failure> {
         let command_line = [&self.wrapper[..], &[self.program.clone().into()]].concat();
         let mut process = Command::new(&command_line[0])
             .args(&command_line[1..])
@@ -137,9 +137,9 @@ impl Cluster {
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
-                let at = Instant::now();
+                let observed_at = Instant::now();
                 if let Ok(Event::Standing(soft_state)) = serde_json::from_str(&line) {
-                    let _ = soft_state_sender.send(SoftStateChange { node, soft_state, at });
+                    let _ = soft_state_sender.send(SoftStateChange { node, soft_state, observed_at });
                 }
             }
         });
@@ -190,7 +190,7 @@ impl Cluster {
 
     /// Waits until a node prints a new role, term or leader.
     pub async fn next_soft_state(&mut self) -> Result<SoftStateChange, Failure> {
-        self.soft_states
+        self.soft_state_receiver
             .recv()
             .await
             .ok_or_else(|| Failure("all nodes have stopped printing events".to_owned()))
@@ -203,7 +203,7 @@ impl Cluster {
             if let Ok(change) = timeout(Duration::from_secs(1), self.next_soft_state()).await
                 && let Some(leader) = change?.soft_state.leader
             {
-                self.leader = self.peer_addresses.get(&leader.value()).cloned();
+                self.leader_address = self.addresses_by_node.get(&leader.value()).cloned();
                 return Ok(());
             }
             for (node, process) in &mut self.processes {
@@ -216,8 +216,8 @@ impl Cluster {
     }
 
     /// Discards the events that were printed so far.
-    pub fn discard_events(&mut self) {
-        while self.soft_states.try_recv().is_ok() {}
+    pub fn discard_soft_states(&mut self) {
+        while self.soft_state_receiver.try_recv().is_ok() {}
     }
 
     pub fn directory(&self) -> &Path {
@@ -225,11 +225,11 @@ impl Cluster {
     }
 
     pub fn addresses(&self) -> Vec<&str> {
-        self.peer_addresses.values().map(PeerName::as_str).collect()
+        self.addresses_by_node.values().map(PeerName::as_str).collect()
     }
 
     pub fn addresses_by_node(&self) -> SortedMap<u64, PeerName> {
-        self.peer_addresses.clone()
+        self.addresses_by_node.clone()
     }
 
     pub fn credentials(&self, caller: Caller) -> Result<Credentials, Failure> {
@@ -243,9 +243,9 @@ impl Cluster {
 
     /// Opens a client that knows all nodes.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
-        let mut addresses: Vec<PeerName> = self.peer_addresses.values().cloned().collect();
+        let mut addresses: Vec<PeerName> = self.addresses_by_node.values().cloned().collect();
         // The leader comes first, because `false` sorts before `true`.
-        addresses.sort_by_key(|address| Some(address) != self.leader.as_ref());
+        addresses.sort_by_key(|address| Some(address) != self.leader_address.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
         Ok(Client::open(&environment, &self.credentials(caller)?, ClientConfig { addresses, timeout })?)
     }
@@ -260,9 +260,9 @@ impl Cluster {
     }
 
     /// Returns the text of a node's configuration file. It ends inside the `raft` section.
-    fn config(&self, node: u64) -> String {
+    fn config_text(&self, node: u64) -> String {
         let peers: Vec<String> = self
-            .peer_addresses
+            .addresses_by_node
             .iter()
             .filter(|(id, _)| **id != node)
             .map(|(_, address)| format!("\"{address}\""))
@@ -271,7 +271,7 @@ impl Cluster {
             "cluster:\n  node_id: {node}\n  name: {CLUSTER_NAME}\n  bind_address: \"{}\"\n  data_dir: node-{node}\n  \
              tls:\n    ca: ca.pem\n    cert: node-{node}.pem\n    key: node-{node}.key\n  \
              raft:\n    peers: [{}]\n",
-            self.peer_addresses[&node],
+            self.addresses_by_node[&node],
             peers.join(", ")
         )
     }
@@ -287,18 +287,18 @@ fn node_id(node: u64) -> Result<NodeId, Failure> {
 }
 
 /// Finds a free port for each node, below the range from which the system gives ports to clients.
-fn free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
+fn find_free_addresses() -> Result<SortedMap<u64, PeerName>, Failure> {
     let mut rng = system_entropy()?.stream("demo ports", 0);
-    let mut peer_addresses = SortedMap::new();
+    let mut addresses_by_node = SortedMap::new();
     for node in NODE_IDS {
         let port = loop {
             let port = u16::try_from(rng.between(20_000, 32_000))?;
-            let is_taken = peer_addresses.values().any(|address: &PeerName| address.port() == port);
+            let is_taken = addresses_by_node.values().any(|address: &PeerName| address.port() == port);
             if !is_taken && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
                 break port;
             }
         };
-        peer_addresses.insert(node, format!("127.0.0.1:{port}").parse()?);
+        addresses_by_node.insert(node, format!("127.0.0.1:{port}").parse()?);
     }
-    Ok(peer_addresses)
+    Ok(addresses_by_node)
 }

@@ -17,7 +17,7 @@ pub struct Confirmation {
 
 impl Confirmation {
     /// Returns whether [`ask`](Self::ask) will ask. Only then does a command need to find out what it would destroy.
-    pub fn is_needed(&self) -> bool {
+    pub fn will_ask(&self) -> bool {
         // A background job would be stopped when it reads from its terminal.
         let is_in_background =
             tcgetpgrp(io::stdin()).is_ok_and(|foreground_group| foreground_group != getpgrp());
@@ -26,7 +26,7 @@ impl Confirmation {
 
     /// On a terminal, says what will be lost, and fails unless the operator agrees.
     pub fn ask(&self, loss_description: &str) -> Result<(), Failure> {
-        if !self.is_needed() {
+        if !self.will_ask() {
             return Ok(());
         }
         crate::output::print_error(format_args!("{loss_description}\nContinue? [y/N] "));

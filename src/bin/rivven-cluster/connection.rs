@@ -23,7 +23,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, clap::Args)]
 pub struct ConnectionOptions {
     /// Configuration file of any node, or a file from `access issue` [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     pub config: PathBuf,
     /// Operator certificate and key, as a path without extension.
     ///
@@ -41,7 +41,7 @@ pub struct ConnectionOptions {
 }
 
 /// What is needed to connect to a cluster.
-pub struct Cluster {
+pub struct ClusterConfig {
     pub addresses: Vec<PeerName>,
     pub credentials: Credentials,
     /// The files from which `credentials` are reloaded.
@@ -49,18 +49,18 @@ pub struct Cluster {
     /// The client refuses nodes of another lineage. `None` if no file records it.
     pub lineage: Option<Lineage>,
     /// The configuration of a node, unless the options name the file of a client.
-    pub node: Option<NodeFile>,
+    pub node_file: Option<NodeFile>,
 }
 
-impl Cluster {
+impl ClusterConfig {
     /// Opens a client with these credentials.
-    pub fn open(&self, credentials: &Credentials, timeout: Duration) -> Result<Client, Failure> {
+    pub fn open_client(&self, credentials: &Credentials, timeout: Duration) -> Result<Client, Failure> {
         let config = ClientConfig { addresses: self.addresses.clone(), timeout };
         let client = Client::open(&Environment::for_client()?, credentials, config)?;
         if let Some(lineage) = self.lineage {
             client.expect_lineage(lineage);
         }
-        if let Some(node_file) = &self.node {
+        if let Some(node_file) = &self.node_file {
             // On the node's own host, the client then also dials the address on which the node listens.
             node_file.direct(&client);
         }
@@ -71,23 +71,23 @@ impl Cluster {
 impl ConnectionOptions {
     /// Returns the options for an administrative command, which by default uses the operator certificate next to the
     /// configuration file.
-    pub fn as_operator(&self) -> ConnectionOptions {
-        let mut connection = self.clone();
-        if connection.operator.is_none() && !ClientFile::is_at(&self.config) {
-            let key_stem = crate::file::operator(&self.config);
+    pub fn for_administration(&self) -> ConnectionOptions {
+        let mut options = self.clone();
+        if options.operator.is_none() && !ClientFile::is_at(&self.config) {
+            let key_stem = crate::file::operator_key_stem(&self.config);
             let is_readable = |extension| File::open(key_stem.with_extension(extension)).is_ok();
             if is_readable("pem") && is_readable("key") {
-                connection.operator = Some(key_stem);
+                options.operator = Some(key_stem);
             }
         }
-        connection
+        options
     }
 
     /// Reads the files that the options name.
-    pub fn cluster(&self) -> Result<Cluster, Failure> {
+    pub fn read_cluster_config(&self) -> Result<ClusterConfig, Failure> {
         let operator_client_file = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
         if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
-            return self.cluster_from_client_file(operator_client_file);
+            return self.read_client_file(operator_client_file);
         }
         let node_file = crate::file::read(&self.config)?;
         let tls = &node_file.runnable.tls;
@@ -97,19 +97,19 @@ impl ConnectionOptions {
             Some(_) => node_file.settings.credentials(&self.config, &files)?,
             None => node_file.credentials()?,
         };
-        Ok(Cluster {
+        Ok(ClusterConfig {
             addresses: node_file.addresses(),
             credentials,
             files,
             lineage: node_file.lineage(),
-            node: Some(node_file),
+            node_file: Some(node_file),
         })
     }
 
     /// Reads the client's file that `--operator` names, or else the one that `--config` names.
-    fn cluster_from_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<Cluster, Failure> {
+    fn read_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<ClusterConfig, Failure> {
         let path = operator_client_file.unwrap_or(&self.config);
-        if *path != self.config && self.config != Path::new(crate::file::default()) {
+        if *path != self.config && self.config != Path::new(crate::file::default_path()) {
             static WARNED: Once = Once::new();
             WARNED.call_once(|| {
                 eprintln!("warning: --config is ignored, because --operator names a client's file")
@@ -123,7 +123,7 @@ impl ConnectionOptions {
             files.key = key_stem.with_added_extension("key");
         }
         let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
-        Ok(Cluster { addresses, credentials: files.read()?, files, lineage, node: None })
+        Ok(ClusterConfig { addresses, credentials: files.read()?, files, lineage, node_file: None })
     }
 
     /// Opens a client that discovers the leader. If no quorum answers it soon, that is reported on standard error.
@@ -133,19 +133,19 @@ impl ConnectionOptions {
 
     /// Like [`ConnectionOptions::client`], for a command that has another default for `--timeout`.
     pub fn client_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
-        let cluster = self.cluster()?;
+        let cluster_config = self.read_cluster_config()?;
         let timeout = self.timeout.unwrap_or(default_timeout);
         if timeout.is_zero() {
             return Err(Failure(
                 "--timeout 0 leaves the cluster no time to answer: use a time such as `5s`".to_owned(),
             ));
         }
-        let client = cluster.open(&cluster.credentials, timeout)?;
-        watch_quorum(&client, &cluster.addresses, timeout);
-        let Cluster { credentials, files, node, .. } = cluster;
+        let client = cluster_config.open_client(&cluster_config.credentials, timeout)?;
+        watch_quorum(&client, &cluster_config.addresses, timeout);
+        let ClusterConfig { credentials, files, node_file, .. } = cluster_config;
         // Some commands run for months, so the client reloads its certificate when the files change.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
-        let Some(node_file) = node else { return Ok(client) };
+        let Some(node_file) = node_file else { return Ok(client) };
         let background_client = client.clone();
         tokio::spawn(async move {
             // Caches the addresses of the members for the next command. That fails if the directory is read-only, and the
@@ -159,7 +159,7 @@ impl ConnectionOptions {
 
     /// Opens a client, and fetches the metadata.
     pub async fn open_partition_manager(&self) -> Result<(Client, PartitionManager), Failure> {
-        let settings = match self.cluster()?.node {
+        let settings = match self.read_cluster_config()?.node_file {
             Some(node_file) => self.partition_settings(node_file)?,
             None => PartitionSettings::default(),
         };
@@ -184,12 +184,12 @@ impl ConnectionOptions {
 }
 
 /// Converts a number from the command line to a node ID.
-pub fn id(node: u64) -> Result<NodeId, Failure> {
+pub fn to_node_id(node: u64) -> Result<NodeId, Failure> {
     NodeId::new(node).ok_or_else(|| Failure("0 is not a node id: use 1 or more".to_owned()))
 }
 
 /// Joins the IDs of nodes with commas.
-pub fn ids(nodes: &[NodeId]) -> String {
+pub fn format_ids(nodes: &[NodeId]) -> String {
     let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     nodes.join(",")
 }

@@ -12,7 +12,7 @@ use crate::output::Failure;
 /// Returns the default of `--config`. `init` and `join` write that file, and the other commands read it.
 ///
 /// The variable is not clap's `env`, whose value would conflict with options such as `--data-dir`.
-pub fn default() -> &'static OsStr {
+pub fn default_path() -> &'static OsStr {
     static PATH: LazyLock<OsString> = LazyLock::new(|| {
         let from_environment = std::env::var_os("RIVVEN_CONFIG").filter(|path| !path.is_empty());
         from_environment.unwrap_or_else(|| "rivven/node.yaml".into())
@@ -85,6 +85,6 @@ pub fn credential_files(key_stem: &Path, tls: &TlsPaths) -> CredentialFiles {
 }
 
 /// Returns the path of the operator's certificate and key for a configuration file, without `.pem` and `.key`.
-pub fn operator(config: &Path) -> PathBuf {
+pub fn operator_key_stem(config: &Path) -> PathBuf {
     NodeFile::read(config).map_or_else(|_| config.with_file_name("operator"), |file| file.operator)
 }

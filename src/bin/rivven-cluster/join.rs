@@ -22,7 +22,7 @@ const HOLD_FILE: &str = "hold";
 #[derive(clap::Args)]
 struct SetupOptions {
     /// Configuration file to write, named node.yaml [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Directory for the node's configuration file, certificates and data [default: that of --config].
     #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::new_path())]
@@ -181,7 +181,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let address = address
         .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
-    config.replaces = options.replace.map(connection::id).transpose()?;
+    config.replaces = options.replace.map(connection::to_node_id).transpose()?;
     config.timeout = options.timeout;
     config.verifies_address = !options.no_verify;
     let members: Vec<&str> = options.members.iter().map(PeerName::as_str).collect();
@@ -378,7 +378,7 @@ fn local_address_towards(member: &PeerName) -> Option<PeerName> {
 
 /// Returns the shell command that starts the node.
 fn run_command(folder: &NodeFolder) -> String {
-    if folder.file() == Path::new(file::default()) {
+    if folder.file() == Path::new(file::default_path()) {
         return "rivven-cluster run".to_owned();
     }
     format!("rivven-cluster run --config '{}'", folder.file().display().to_string().replace('\'', "'\\''"))

@@ -251,7 +251,7 @@ async fn execute(command: Command) -> Result<ExitCode, Failure> {
         Command::Lock(options) => return lock::lock(&options).await,
         Command::Elect(options) => return lock::elect(&options).await,
         Command::Guard(options) => return lock::guard(&options).await,
-        Command::Certs(options) => certs::make(&options),
+        Command::Certs(options) => certs::create(&options),
         Command::Check(options) => check::check(&options).await,
         Command::Status(options) => status::status(&options).await,
         Command::Health(options) => health::health(&options).await,

@@ -10,7 +10,7 @@ use rivven_cluster::raft::{Change, Step};
 use serde::Serialize;
 
 use crate::confirm::Confirmation;
-use crate::connection::{ConnectionOptions, id};
+use crate::connection::{ConnectionOptions, to_node_id};
 
 use crate::output::{Failure, print_json};
 use crate::removal::Consequences;
@@ -114,7 +114,7 @@ pub struct TransferOptions {
 #[derive(clap::Args)]
 pub struct LeaveOptions {
     /// Configuration file of the node that leaves [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Time to wait for the cluster to answer, such as `5s` [default: 30s].
     #[arg(long, value_name = "TIME", value_parser = crate::values::duration)]
@@ -126,10 +126,10 @@ pub struct LeaveOptions {
 pub async fn members(options: &Options) -> Result<(), Failure> {
     let (connection, steps, confirmation) = match &options.action {
         Action::List { connection, json } => return list(connection, *json).await,
-        Action::Cancel { connection, node } => return cancel(connection, id(*node)?).await,
+        Action::Cancel { connection, node } => return cancel(connection, to_node_id(*node)?).await,
         Action::Add { connection, node, address, learner } => {
             let is_voter = !learner;
-            return add(connection, id(*node)?, address.parse()?, is_voter).await;
+            return add(connection, to_node_id(*node)?, address.parse()?, is_voter).await;
         }
         Action::Promote { connection, nodes, remove, confirmation } => {
             let promotions = steps_for(nodes, Step::Promote)?;
@@ -140,7 +140,7 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
             (connection, steps_for(nodes, Step::Remove)?, Some(confirmation))
         }
     };
-    let (client, members) = connect_to_leader(&connection.as_operator()).await?;
+    let (client, members) = connect_to_leader(&connection.for_administration()).await?;
     let consequences = warn_of_removals(&client, &members, &steps).await?;
     if !consequences.losses.is_empty()
         && let Some(confirmation) = confirmation
@@ -210,7 +210,7 @@ async fn add(
     address: PeerName,
     is_voter: bool,
 ) -> Result<(), Failure> {
-    let (client, _) = connect_to_leader(&connection.as_operator()).await?;
+    let (client, _) = connect_to_leader(&connection.for_administration()).await?;
     let addition = client.add_member(node, address, is_voter);
     let members = with_wait_notice("the leader to accept and commit the change", addition).await?;
     client.close();
@@ -248,7 +248,7 @@ async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure>
 }
 
 async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Failure> {
-    let (client, members) = connect_to_leader(&connection.as_operator()).await?;
+    let (client, members) = connect_to_leader(&connection.for_administration()).await?;
     let pending_joins = client.pending_joins().await?;
     let raft_role = members.members.iter().find(|member| member.node == node).map(|member| member.part);
     // An interrupted cancellation leaves a learner that has never answered.
@@ -274,8 +274,8 @@ async fn cancel(connection: &ConnectionOptions, node: NodeId) -> Result<(), Fail
 }
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
-    let new_leader = options.to.map(id).transpose()?;
-    let (client, _) = connect_to_leader(&options.connection.as_operator()).await?;
+    let new_leader = options.to.map(to_node_id).transpose()?;
+    let (client, _) = connect_to_leader(&options.connection.for_administration()).await?;
     let leader =
         with_wait_notice("the new leader to take over", client.transfer_leadership(new_leader)).await?;
     client.close();
@@ -303,7 +303,7 @@ pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
 
 /// Returns the same kind of step for each of the nodes.
 fn steps_for(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Failure> {
-    nodes.iter().map(|node| Ok(step(id(*node)?))).collect()
+    nodes.iter().map(|node| Ok(step(to_node_id(*node)?))).collect()
 }
 
 /// Returns the name of a member's role.

@@ -5,7 +5,7 @@ use rivven_cluster::partition::controller::{Explanation, Life};
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeRecord, NodeState};
 use serde::Serialize;
 
-use crate::connection::{ConnectionOptions, id};
+use crate::connection::{ConnectionOptions, to_node_id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::waiting::with_wait_notice;
@@ -93,17 +93,17 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Drain { connection, node } => {
-            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            let (client, manager) = connection.for_administration().open_partition_manager().await?;
             let is_draining = true;
-            manager.set_draining(id(*node)?, is_draining).await?;
+            manager.set_draining(to_node_id(*node)?, is_draining).await?;
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
-        Action::Features { connection, raise } => features(&connection.as_operator(), *raise).await?,
+        Action::Features { connection, raise } => features(&connection.for_administration(), *raise).await?,
         Action::Undrain { connection, node } => {
-            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            let (client, manager) = connection.for_administration().open_partition_manager().await?;
             let is_draining = false;
-            manager.set_draining(id(*node)?, is_draining).await?;
+            manager.set_draining(to_node_id(*node)?, is_draining).await?;
             println!("node {node} accepts replicas again");
             client.close();
         }
@@ -120,7 +120,8 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
         println!("node {node} supports level {}", record.features);
     }
     // Without partitions, the metadata need not list the levels of the nodes, so the target is the level of this binary.
-    let has_partitions = connection.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
+    let has_partitions =
+        connection.read_cluster_config()?.node_file.is_some_and(|file| file.settings.partitioning.is_some());
     let common_level = metadata.nodes().map(|(_, record)| record.features).min();
     let target_level = match common_level {
         Some(level) if has_partitions => level,
@@ -186,7 +187,7 @@ fn describe_state(record: &NodeRecord) -> String {
 pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
     let ExplainTarget::Node { connection, node, json } = &options.target;
     let client = connection.client()?;
-    let explanation = client.explain(id(*node)?).await?;
+    let explanation = client.explain(to_node_id(*node)?).await?;
     client.close();
     if *json {
         print_json(&explanation)?;

@@ -23,7 +23,7 @@ use crate::status::describe_formation;
 #[derive(clap::Args)]
 pub struct DataDirOptions {
     /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Data directory, if the configuration file is not on this host.
     #[arg(long, value_name = "DIR", conflicts_with = "config", requires_all = ["cluster", "node"])]
@@ -43,7 +43,7 @@ fn parse_node(text: &str) -> Result<NodeId, String> {
 
 impl DataDirOptions {
     /// Returns the configuration file, unless the data directory is given instead.
-    pub fn config(&self) -> Option<&Path> {
+    pub fn config_path(&self) -> Option<&Path> {
         self.data_dir.is_none().then_some(&self.config)
     }
 
@@ -64,7 +64,7 @@ impl DataDirOptions {
 /// A store that is opened read-only. The node must be stopped.
 type Store = SegmentStorage<ReadOnly<SystemFolder>>;
 
-pub fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
+pub fn open_store(path: &Path, owner: &Owner) -> Result<Store, Failure> {
     let folder = SystemFolder::look(path)?;
     check_no_unfinished_work(&folder)?;
     // Only new segments get a salt, and this store writes none.
@@ -74,7 +74,7 @@ pub fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
 
 /// Reads the whole store. Any damage is an error.
 fn read_store(path: &Path, owner: &Owner) -> Result<(Durable, Survey), Failure> {
-    let mut storage = open(path, owner)?;
+    let mut storage = open_store(path, owner)?;
     Ok((storage.recover()?, storage.survey().map_err(with_advice)?))
 }
 

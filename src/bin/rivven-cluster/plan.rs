@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Client, ClientError, PartitionManager};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::connection::{ConnectionOptions, id, ids};
+use crate::connection::{ConnectionOptions, format_ids, to_node_id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::topic::NODE_STARTUP_TIMEOUT;
@@ -82,7 +82,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
         Action::Show { connection, more: extra_nodes, json } => {
             let extra_nodes =
                 extra_nodes.iter().map(|text| parse_extra_node(text)).collect::<Result<_, _>>()?;
-            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            let (client, manager) = connection.for_administration().open_partition_manager().await?;
             let progress = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
             let new_plan = manager.plan(extra_nodes)?;
             let moves = match manager.moves().await {
@@ -102,7 +102,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Start { connection } => {
-            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            let (client, manager) = connection.for_administration().open_partition_manager().await?;
             wait_for_new_nodes(&client, &manager, connection.timeout).await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
@@ -111,7 +111,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Cancel { connection } => {
-            let (client, manager) = connection.as_operator().open_partition_manager().await?;
+            let (client, manager) = connection.for_administration().open_partition_manager().await?;
             println!(
                 "plan {} is being canceled; moves in progress are reverted",
                 manager.cancel_plan().await?
@@ -130,7 +130,7 @@ fn parse_extra_node(text: &str) -> Result<PlanNode, Failure> {
     };
     let node_id =
         node_id.parse().map_err(|_| Failure(format!("{text:?} is not a node: write ID, or ID@RACK")))?;
-    Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(id(node_id)?) })
+    Ok(PlanNode { rack: rack.map(str::to_owned), ..PlanNode::new(to_node_id(node_id)?) })
 }
 
 /// Gives the nodes that have just joined the time to become active, so that the plan includes them.
@@ -193,8 +193,8 @@ fn print_moves(list: &MoveList, metadata: &Metadata) {
         println!(
             "  {}: {} -> {} ({reason}): {progress}",
             partition_name(*partition, metadata),
-            ids(from),
-            ids(to)
+            format_ids(from),
+            format_ids(to)
         );
     }
     if move_count > LISTED_CHANGES_MAX {
@@ -236,8 +236,8 @@ fn print_planned(new_plan: &Plan, metadata: &Metadata) {
         println!(
             "  {}: {} -> {}",
             partition_name(change.partition, metadata),
-            ids(&change.from),
-            ids(&change.to)
+            format_ids(&change.from),
+            format_ids(&change.to)
         );
     }
     if changes.len() > LISTED_CHANGES_MAX {

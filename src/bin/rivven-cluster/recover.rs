@@ -18,7 +18,7 @@ use crate::output::Failure;
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the surviving node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Accept the possible loss of acknowledged writes, and split brain if other members still run.
     #[arg(long, required = true)]

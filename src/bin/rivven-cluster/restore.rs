@@ -35,7 +35,7 @@ pub struct Options {
     /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
     ///
     /// Its data directory must be empty or absent; a mount point or symlink works.
-    #[arg(long, value_name = "FILE", default_value = file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Directory for the node's configuration file, certificates and data [default: that of --config].
     #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::new_path())]
@@ -205,7 +205,7 @@ fn confirm_and_restore(
             config_path.display()
         );
         warn_of_missing_root(config_path);
-    } else if !file::operator(config_path).with_extension("pem").exists() {
+    } else if !file::operator_key_stem(config_path).with_extension("pem").exists() {
         println!(
             "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
              up the whole node, empty the data directory and repeat this with --authority."
@@ -222,7 +222,7 @@ fn confirm_and_restore(
 }
 
 fn warn_of_revoked_operator(config_path: &Path) {
-    match CertificateId::read(&file::operator(config_path).with_extension("pem")) {
+    match CertificateId::read(&file::operator_key_stem(config_path).with_extension("pem")) {
         Ok((_, name)) if name.name().is_some() => {
             println!("The name `operator` is revoked, so operator.pem is for {name}.")
         }

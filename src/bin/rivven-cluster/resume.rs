@@ -16,7 +16,7 @@ use crate::recover::open_to_write;
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the stopped node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     config: PathBuf,
     /// Accept split brain if that cluster still runs, and lower fencing tokens if it has served clients.
     #[arg(long, required = true)]

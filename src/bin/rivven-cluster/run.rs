@@ -31,7 +31,7 @@ use crate::supervisor::Supervisor;
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the node [default: $RIVVEN_CONFIG, or rivven/node.yaml].
-    #[arg(long, value_name = "FILE", default_value = crate::file::default(), hide_default_value = true)]
+    #[arg(long, value_name = "FILE", default_value = crate::file::default_path(), hide_default_value = true)]
     pub config: PathBuf,
     /// Print events as JSON, one object per line.
     #[arg(long)]

@@ -56,7 +56,7 @@ fn selector(text: &str) -> Result<SessionSelector, String> {
 
 pub async fn session(Options { action }: &Options) -> Result<(), Failure> {
     let (Action::List { connection, .. } | Action::End { connection, .. }) = action;
-    let client = connection.as_operator().client()?;
+    let client = connection.for_administration().client()?;
     match action {
         Action::List { selector, json, .. } => {
             let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::quic::Client;
 
-use crate::connection::{Cluster, ConnectionOptions, id, ids};
+use crate::connection::{ClusterConfig, ConnectionOptions, format_ids, to_node_id};
 use crate::output::Failure;
 use crate::waiting::with_wait_notice;
 
@@ -28,7 +28,7 @@ enum NodeSelector {
 
 fn parse(text: &str) -> Result<NodeSelector, String> {
     if let Ok(number) = text.parse() {
-        return id(number).map(NodeSelector::Id).map_err(|failure| failure.0);
+        return to_node_id(number).map(NodeSelector::Id).map_err(|failure| failure.0);
     }
     text.parse().map(NodeSelector::Address).map_err(|error| format!("{error}; or the ID of a node"))
 }
@@ -44,18 +44,18 @@ pub struct Target {
 impl TargetOptions {
     /// Opens a client with this timeout, and finds the address of the node.
     pub async fn open(&self, timeout: Duration) -> Result<Target, Failure> {
-        let cluster = self.connection.cluster()?;
-        let client = cluster.open(&cluster.credentials, timeout)?;
-        let address = self.address(&cluster, &client).await?;
-        let data_dir = match cluster.node {
+        let cluster_config = self.connection.read_cluster_config()?;
+        let client = cluster_config.open_client(&cluster_config.credentials, timeout)?;
+        let address = self.address(&cluster_config, &client).await?;
+        let data_dir = match cluster_config.node_file {
             Some(file) if file.runnable.advertise_address == address => Some(file.runnable.data_dir),
             Some(_) | None => None,
         };
         Ok(Target { client, address, data_dir })
     }
 
-    async fn address(&self, cluster: &Cluster, client: &Client) -> Result<PeerName, Failure> {
-        match (&self.node, &cluster.node) {
+    async fn address(&self, cluster_config: &ClusterConfig, client: &Client) -> Result<PeerName, Failure> {
+        match (&self.node, &cluster_config.node_file) {
             (Some(NodeSelector::Address(address)), _) => Ok(address.clone()),
             (Some(NodeSelector::Id(node)), Some(file)) if *node == file.settings.node_id => {
                 Ok(file.runnable.advertise_address.clone())
@@ -63,7 +63,7 @@ impl TargetOptions {
             (Some(NodeSelector::Id(node)), _) => look_up_address(client, *node).await,
             (None, Some(file)) => Ok(file.runnable.advertise_address.clone()),
             (None, None) => {
-                let addresses: Vec<&str> = cluster.addresses.iter().map(PeerName::as_str).collect();
+                let addresses: Vec<&str> = cluster_config.addresses.iter().map(PeerName::as_str).collect();
                 Err(Failure(format!(
                     "a client's file belongs to no node: pass --node with an ID, or with an address such as {}",
                     addresses.join(", ")
@@ -84,7 +84,7 @@ async fn look_up_address(client: &Client, node: NodeId) -> Result<PeerName, Fail
         let member_ids: Vec<NodeId> = members.members.iter().map(|member| member.node).collect();
         Failure(format!(
             "the address of node {node} is unknown, and the members are {}: pass its address as --node",
-            ids(&member_ids)
+            format_ids(&member_ids)
         ))
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_cluster::quic::{Authority, Client, TokenStatus};
 use tokio::time::sleep;
 
-use crate::connection::{ConnectionOptions, ids};
+use crate::connection::{ConnectionOptions, format_ids};
 use crate::output::{Failure, print_json};
 use crate::values;
 
@@ -70,7 +70,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
     | Action::List { connection, .. }
     | Action::Revoke { connection, .. }
     | Action::Sign { connection, .. }) = action;
-    let client = connection.as_operator().client()?;
+    let client = connection.for_administration().client()?;
     match action {
         Action::Create { uses, ttl, .. } => {
             println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)
@@ -80,7 +80,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
             let tokens = client.tokens().await?;
             println!("id        seconds left  uses left  nodes");
             for TokenStatus { id, seconds_left, uses_left, admitted: admitted_nodes, .. } in tokens {
-                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", ids(&admitted_nodes));
+                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", format_ids(&admitted_nodes));
             }
         }
         Action::Revoke { id, .. } => {

@@ -134,7 +134,7 @@ impl Attacker {
                     connection.closed().await;
                     continue;
                 }
-                Attack::Nonsense => send_garbage(&connection).await,
+                Attack::Nonsense => send_invalid_data(&connection).await,
                 Attack::Streams => self.abandon_streams(&connection).await,
                 Attack::Trickle => self.trickle(&connection).await,
                 Attack::Unread => self.send_without_reading(&connection).await,
@@ -186,7 +186,7 @@ impl Attacker {
     }
 }
 
-async fn send_garbage(connection: &Connection) -> Option<()> {
+async fn send_invalid_data(connection: &Connection) -> Option<()> {
     let (mut send_stream, _receive_stream) = connection.open_bi().await.ok()?;
     send_stream.write_all(&[0xa5; 1000]).await.ok()?;
     let _ = timeout(Duration::from_secs(5), connection.closed()).await;

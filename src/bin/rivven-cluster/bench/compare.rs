@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::load::Workload;
 use super::measurement::{Bench, PARTITIONING_CONFIG, measure_disk};
 use super::options::Options;
-use super::report::{Disk, Row};
+use super::report::{DiskLatency, Row};
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
@@ -30,7 +30,7 @@ struct Comparison {
     against: String,
     turns: u32,
     rows: Vec<ComparedRow>,
-    disk: Disk,
+    disk: DiskLatency,
 }
 
 /// Comparison of one operation with one number of callers.
@@ -92,21 +92,21 @@ async fn measure(
         );
     }
     let mut rows = Vec::new();
-    let timing = options.timing();
-    for (workload, clients) in options.rows() {
+    let phases = options.phases();
+    for (workload, caller_count) in options.rows() {
         let mut turns = Vec::new();
         for turn in 0..options.turns {
             let is_this_build_first = turn % 2 == 0;
             turns.push(if is_this_build_first {
-                let row = bench.measure_row(workload, clients, timing).await?;
-                (row, other.measure_row(workload, clients, timing).await.map_err(with_other_path)?)
+                let row = bench.measure_row(workload, caller_count, phases).await?;
+                (row, other.measure_row(workload, caller_count, phases).await.map_err(with_other_path)?)
             } else {
                 let other_row =
-                    other.measure_row(workload, clients, timing).await.map_err(with_other_path)?;
-                (bench.measure_row(workload, clients, timing).await?, other_row)
+                    other.measure_row(workload, caller_count, phases).await.map_err(with_other_path)?;
+                (bench.measure_row(workload, caller_count, phases).await?, other_row)
             });
         }
-        let compared_row = ComparedRow::new(workload, clients, &turns);
+        let compared_row = ComparedRow::new(workload, caller_count, &turns);
         if !options.json {
             println!("{compared_row}");
         }
@@ -117,11 +117,11 @@ async fn measure(
 
 impl ComparedRow {
     /// Compares the two rows of each turn: the first one is that of this build.
-    fn new(workload: Workload, clients: u64, turns: &[(Row, Row)]) -> ComparedRow {
+    fn new(workload: Workload, caller_count: u64, turns: &[(Row, Row)]) -> ComparedRow {
         let spread_of = |value: fn(&(Row, Row)) -> f64| Spread::of(turns.iter().map(value).collect());
         ComparedRow {
             op: workload.to_string(),
-            clients,
+            clients: caller_count,
             ops_s: spread_of(|(row, _)| row.ops_s).median,
             other_ops_s: spread_of(|(_, other_row)| other_row.ops_s).median,
             ratio: spread_of(|(row, other_row)| row.ops_s / other_row.ops_s),
@@ -132,11 +132,11 @@ impl ComparedRow {
 
 impl fmt::Display for ComparedRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ComparedRow { op, clients, ops_s, other_ops_s, ratio, cpu_ratio } = self;
+        let ComparedRow { op, clients: caller_count, ops_s, other_ops_s, ratio, cpu_ratio } = self;
         let Spread { median, lowest, highest } = ratio;
         write!(
             f,
-            "{op:<12}{clients:>8}{ops_s:>10.0}{other_ops_s:>14.0}{median:>8.2}{lowest:>8.2}{highest:>9.2}"
+            "{op:<12}{caller_count:>8}{ops_s:>10.0}{other_ops_s:>14.0}{median:>8.2}{lowest:>8.2}{highest:>9.2}"
         )?;
         write!(f, "{:>14.2}", cpu_ratio.median)
     }

@@ -19,11 +19,11 @@ use std::time::Duration;
 use rivven_cluster::id::PeerName;
 use serde::Serialize;
 
-use super::counters::{Callgrind, Perf};
-use super::load::{Load, Workload};
-use super::measurement::connect;
+use super::load::{LoadGenerator, Workload};
+use super::measurement::connect_and_write_keys;
 use super::options::Options;
-use super::pace::Plan;
+use super::pace::Pacing;
+use super::profilers::{Callgrind, Perf};
 use super::report::to_float;
 use crate::cluster::Cluster;
 use crate::output::Failure;
@@ -31,14 +31,14 @@ use crate::output::Failure;
 /// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
 const KEY_COUNT: u64 = 100;
 /// Configuration without snapshots, which would fall into one run and not into the next.
-const NO_SNAPSHOTS: &str = "    snapshot_bytes: 1073741824\n";
+const NO_SNAPSHOTS_CONFIG: &str = "    snapshot_bytes: 1073741824\n";
 /// Configuration with partitions, but without the scrub, for the same reason.
-const NO_SCRUB: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
+const NO_SCRUB_CONFIG: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
 /// Duration of the measurement for one row of the output under callgrind, in milliseconds.
-const ROW_MILLIS: u64 = 12_000;
+const CALLGRIND_ROW_MS: u64 = 12_000;
 /// Timeouts under callgrind. With the default ones, heartbeats would be a large and varying part of the work.
 /// The election timeout leaves room for the stalls of an instrumented node on a slow host.
-const SLOW_TIMERS: &str =
+const SLOW_TIMERS_CONFIG: &str =
     "    heartbeat_interval_ms: 1000\n    election_timeout_min_ms: 8000\n    election_timeout_max_ms: 9000\n";
 
 /// The counts of the three nodes together, for one operation. Those of an unavailable tool are `None`.
@@ -81,10 +81,10 @@ pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Opt
     };
     let own_counts = tools.count(&std::env::current_exe()?, directory, options).await?;
     let mut rows = Vec::new();
-    for (index, (workload, clients)) in options.rows().into_iter().enumerate() {
+    for (index, (workload, caller_count)) in options.rows().into_iter().enumerate() {
         rows.push(Row {
             op: workload.to_string(),
-            clients,
+            clients: caller_count,
             counts: own_counts[index],
             other_counts: other_counts.get(index).copied(),
         });
@@ -134,14 +134,16 @@ impl Tools {
         }
         for callgrind in passes {
             let (wrapper, timer_config) = match callgrind {
-                Some(callgrind) => (callgrind.wrapper(), SLOW_TIMERS),
+                Some(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
                 None => (Vec::new(), ""),
             };
             // The metrics use TCP, so they can have the port of the node.
             let config = |address: &PeerName| {
-                format!("{timer_config}{NO_SNAPSHOTS}{NO_SCRUB}  metrics_address: \"{address}\"\n")
+                format!(
+                    "{timer_config}{NO_SNAPSHOTS_CONFIG}{NO_SCRUB_CONFIG}  metrics_address: \"{address}\"\n"
+                )
             };
-            let mut cluster = Cluster::start_under(wrapper, program, directory, &config).await?;
+            let mut cluster = Cluster::start_wrapped(wrapper, program, directory, &config).await?;
             // The processes are stopped even after a failure.
             let result = count_rows(&mut cluster, callgrind, options, &mut rows).await;
             cluster.stop().await;
@@ -163,28 +165,33 @@ async fn count_rows(
     if let Some(callgrind) = callgrind {
         callgrind.send(&process_ids, "instrumentation on").await?;
     }
-    for ((workload, clients), counts) in options.rows().into_iter().zip(row_counts) {
+    for ((workload, caller_count), counts) in options.rows().into_iter().zip(row_counts) {
         // The keep-alive packets of unused connections would count as work.
-        let mut load =
-            connect(cluster, options.connections.min(usize::try_from(clients)?), KEY_COUNT).await?;
+        let mut generator = connect_and_write_keys(
+            cluster,
+            options.connections.min(usize::try_from(caller_count)?),
+            KEY_COUNT,
+        )
+        .await?;
         if let Some(callgrind) = callgrind {
-            let warm_up_millis = ROW_MILLIS / 4;
-            run_bursts(&mut load, workload, clients, warm_up_millis).await?;
+            let warm_up_ms = CALLGRIND_ROW_MS / 4;
+            run_bursts(&mut generator, workload, caller_count, warm_up_ms).await?;
             callgrind.send(&process_ids, "zero").await?;
-            let operations = run_bursts(&mut load, workload, clients, ROW_MILLIS).await?;
+            let operation_count =
+                run_bursts(&mut generator, workload, caller_count, CALLGRIND_ROW_MS).await?;
             // A count of 0 means "unknown": callgrind finds no allocations in a binary without symbols.
-            let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operations));
+            let per_operation = |count| (count > 0).then(|| to_float(count) / to_float(operation_count));
             let [instructions, allocations] = callgrind.dump(&process_ids).await?;
             counts.instructions = per_operation(instructions);
             counts.allocations = per_operation(allocations);
         } else {
             // More clients complete more operations in the same time.
-            let operations = (5000 + 400 * clients).min(150_000);
-            let warm_up_operations = operations / 8;
-            load.run(workload, clients, Plan::Requests(warm_up_operations)).await?;
+            let operation_count = (5000 + 400 * caller_count).min(150_000);
+            let warm_up_operation_count = operation_count / 8;
+            generator.run(workload, caller_count, Pacing::RequestCount(warm_up_operation_count)).await?;
             let perf = Perf::start(&process_ids).await?;
-            load.run(workload, clients, Plan::Requests(operations)).await?;
-            let per_operation = |count| Some(to_float(count) / to_float(operations));
+            generator.run(workload, caller_count, Pacing::RequestCount(operation_count)).await?;
+            let per_operation = |count| Some(to_float(count) / to_float(operation_count));
             let [system_calls, context_switches, datagrams, page_faults] = perf.stop().await?;
             counts.system_calls = per_operation(system_calls);
             counts.context_switches = per_operation(context_switches);
@@ -197,21 +204,21 @@ async fn count_rows(
 
 /// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
 async fn run_bursts(
-    load: &mut Load,
+    generator: &mut LoadGenerator,
     workload: Workload,
-    clients: u64,
+    caller_count: u64,
     duration_ms: u64,
 ) -> Result<u64, Failure> {
     // A burst takes longer with more clients.
-    let period_ms = 80 + clients;
+    let period_ms = 80 + caller_count;
     let burst_count = duration_ms.div_ceil(period_ms);
     let mut schedule = tokio::time::interval(Duration::from_millis(period_ms));
     schedule.tick().await;
     for _ in 0..burst_count {
-        load.run(workload, clients, Plan::Requests(clients)).await?;
+        generator.run(workload, caller_count, Pacing::RequestCount(caller_count)).await?;
         schedule.tick().await;
     }
-    Ok(burst_count * clients)
+    Ok(burst_count * caller_count)
 }
 
 impl Counts {

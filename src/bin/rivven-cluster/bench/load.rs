@@ -19,8 +19,8 @@ use rivven_cluster::sorted_map::SortedMap;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::machine;
-use super::pace::{Pacer, Plan};
+use super::host;
+use super::pace::{Pacer, Pacing};
 use crate::cluster::NODE_COUNT;
 use crate::output::Failure;
 
@@ -29,7 +29,7 @@ const RECORD_COUNT: u64 = 100_000;
 /// Size of a value in bytes.
 const VALUE_BYTES: usize = 256;
 /// Number of callers that write the keys and the records to be read.
-const PRELOAD_CALLERS: u64 = 256;
+const PRELOAD_CALLER_COUNT: u64 = 256;
 
 /// Operation of the callers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -39,9 +39,9 @@ pub enum Workload {
     /// Read keys.
     Read,
     /// Write records to the topic with this number of partitions.
-    Produce { partitions: u32 },
+    Produce { partition_count: u32 },
     /// Read the records of another topic with this number of partitions.
-    Consume { partitions: u32 },
+    Consume { partition_count: u32 },
 }
 
 impl fmt::Display for Workload {
@@ -49,21 +49,21 @@ impl fmt::Display for Workload {
         match self {
             Workload::Write => f.write_str("write"),
             Workload::Read => f.write_str("read"),
-            Workload::Produce { partitions } => write!(f, "produce/{partitions}"),
-            Workload::Consume { partitions } => write!(f, "consume/{partitions}"),
+            Workload::Produce { partition_count } => write!(f, "produce/{partition_count}"),
+            Workload::Consume { partition_count } => write!(f, "consume/{partition_count}"),
         }
     }
 }
 
 /// The connections, which any number of callers share.
-pub struct Load {
+pub struct LoadGenerator {
     connections: Vec<Client>,
     /// Partition manager of each connection; empty before the first topic is created.
     managers: Vec<Arc<PartitionManager>>,
     /// Producers of each topic, one for each connection.
     producers: SortedMap<Workload, Vec<Arc<Producer>>>,
     /// Seed of the random keys, values and partitions.
-    entropy: Seed,
+    seed: Seed,
     /// Number of runs so far, which gives each its own random streams.
     run_count: u64,
     /// Number of keys.
@@ -71,63 +71,70 @@ pub struct Load {
 }
 
 /// Operations that all callers completed.
-pub struct Completed {
+pub struct RunStats {
     /// Latencies in microseconds: one for each request.
     pub latencies: Histogram<u64>,
     /// Number of operations. One request of a consumer reads many records.
-    pub operations: u64,
+    pub operation_count: u64,
 }
 
 /// Counts what the callers complete. They share one histogram, because a histogram for each would not fit in the CPU cache.
 #[derive(Clone)]
-struct Tally(Arc<Mutex<Completed>>);
+struct StatsCollector(Arc<Mutex<RunStats>>);
 
-impl Tally {
-    fn new() -> Result<Tally, Failure> {
-        let completed = Completed { latencies: machine::new_histogram()?, operations: 0 };
-        Ok(Tally(Arc::new(Mutex::new(completed))))
+impl StatsCollector {
+    fn new() -> Result<StatsCollector, Failure> {
+        let stats = RunStats { latencies: host::new_histogram()?, operation_count: 0 };
+        Ok(StatsCollector(Arc::new(Mutex::new(stats))))
     }
 
     /// Adds a request that was answered just now. Returns the current time.
-    fn record_request(&self, sent_at: Instant, operations: u64) -> Result<Instant, Failure> {
+    fn add_request(&self, sent_at: Instant, operation_count: u64) -> Result<Instant, Failure> {
         let answered_at = Instant::now();
-        let mut completed = lock(&self.0);
-        completed.latencies.record(u64::try_from((answered_at - sent_at).as_micros())?)?;
-        completed.operations += operations;
+        let mut stats = lock(&self.0);
+        stats.latencies.record(u64::try_from((answered_at - sent_at).as_micros())?)?;
+        stats.operation_count += operation_count;
         Ok(answered_at)
     }
 
     /// Returns the sums, once all callers have ended.
-    fn finish(self) -> Result<Completed, Failure> {
-        let completed_mutex =
+    fn finish(self) -> Result<RunStats, Failure> {
+        let stats_mutex =
             Arc::into_inner(self.0).ok_or_else(|| Failure("a caller has not ended".to_owned()))?;
-        Ok(unpoisoned(completed_mutex.into_inner()))
+        Ok(unpoisoned(stats_mutex.into_inner()))
     }
 }
 
 /// Result of a measurement.
-pub struct Measured {
-    pub completed: Completed,
+pub struct RunResult {
+    pub stats: RunStats,
     pub elapsed: Duration,
 }
 
-impl Load {
-    pub fn new(connections: Vec<Client>, key_count: u64) -> Result<Load, Failure> {
+impl LoadGenerator {
+    pub fn new(connections: Vec<Client>, key_count: u64) -> Result<LoadGenerator, Failure> {
         let managers = Vec::new();
         let producers = SortedMap::new();
-        Ok(Load { connections, managers, producers, entropy: system_entropy()?, run_count: 0, key_count })
+        Ok(LoadGenerator {
+            connections,
+            managers,
+            producers,
+            seed: system_entropy()?,
+            run_count: 0,
+            key_count,
+        })
     }
 
     /// Writes every key once.
-    pub async fn fill(&self) -> Result<(), Failure> {
+    pub async fn write_keys(&self) -> Result<(), Failure> {
         let mut callers = JoinSet::new();
         let key_count = self.key_count;
-        for caller_index in 0..PRELOAD_CALLERS {
+        for caller_index in 0..PRELOAD_CALLER_COUNT {
             let client = item_for_caller(&self.connections, caller_index)?;
-            let mut rng = self.entropy.stream("fill", caller_index);
+            let mut rng = self.seed.stream("fill", caller_index);
             callers.spawn(async move {
-                for key_index in (caller_index..key_count).step_by(usize::try_from(PRELOAD_CALLERS)?) {
-                    write(&client, key_index, &mut rng).await?;
+                for key_index in (caller_index..key_count).step_by(usize::try_from(PRELOAD_CALLER_COUNT)?) {
+                    write_key(&client, key_index, &mut rng).await?;
                 }
                 Ok::<(), Failure>(())
             });
@@ -140,17 +147,17 @@ impl Load {
         &mut self,
         workload: Workload,
         caller_count: u64,
-        plan: Plan,
-    ) -> Result<Measured, Failure> {
-        self.prepare(workload).await?;
+        pacing: Pacing,
+    ) -> Result<RunResult, Failure> {
+        self.prepare_topic(workload).await?;
         self.run_count += 1;
-        let pacer = Pacer::start(plan);
+        let pacer = Pacer::start(pacing);
         let mut callers = JoinSet::new();
-        let tally = Tally::new()?;
+        let collector = StatsCollector::new()?;
         for caller_index in 0..caller_count {
             let pacer = Arc::clone(&pacer);
-            let tally = tally.clone();
-            let rng = self.entropy.child("run", self.run_count).stream("caller", caller_index);
+            let collector = collector.clone();
+            let rng = self.seed.child("run", self.run_count).stream("caller", caller_index);
             match workload {
                 Workload::Write | Workload::Read => {
                     callers.spawn(run_key_caller(
@@ -159,39 +166,39 @@ impl Load {
                         self.key_count,
                         rng,
                         pacer,
-                        tally,
+                        collector,
                     ));
                 }
-                Workload::Produce { partitions } => {
+                Workload::Produce { partition_count } => {
                     let producers = self.producers.get(&workload).map(Vec::as_slice).unwrap_or_default();
-                    callers.spawn(produce(
+                    callers.spawn(run_producer(
                         item_for_caller(producers, caller_index)?,
-                        partitions,
+                        partition_count,
                         rng,
                         pacer,
-                        tally,
+                        collector,
                     ));
                 }
-                Workload::Consume { partitions } => {
+                Workload::Consume { partition_count } => {
                     let manager = item_for_caller(&self.managers, caller_index)?;
-                    callers.spawn(consume(
+                    callers.spawn(run_consumer(
                         manager,
                         topic_name(workload),
-                        partitions,
+                        partition_count,
                         caller_index,
                         pacer,
-                        tally,
+                        collector,
                     ));
                 }
             }
         }
         join_callers(callers).await?;
-        Ok(Measured { elapsed: pacer.began.elapsed(), completed: tally.finish()? })
+        Ok(RunResult { elapsed: pacer.started_at.elapsed(), stats: collector.finish()? })
     }
 
     /// Creates the topic of this workload if it does not exist, and writes the records that consumers read.
-    async fn prepare(&mut self, workload: Workload) -> Result<(), Failure> {
-        let (Workload::Produce { partitions } | Workload::Consume { partitions }) = workload else {
+    async fn prepare_topic(&mut self, workload: Workload) -> Result<(), Failure> {
+        let (Workload::Produce { partition_count } | Workload::Consume { partition_count }) = workload else {
             return Ok(());
         };
         if self.producers.contains_key(&workload) {
@@ -206,12 +213,12 @@ impl Load {
         }
         let mut producers = Vec::new();
         for manager in &self.managers {
-            manager.create_topic(NewTopic::new(topic_name(workload), partitions)).await?;
+            manager.create_topic(NewTopic::new(topic_name(workload), partition_count)).await?;
             let producer = Producer::new(manager.clone(), topic_name(workload), ProducerSettings::default());
             producers.push(Arc::new(producer));
         }
         if matches!(workload, Workload::Consume { .. }) {
-            write_records(&producers, partitions, self.entropy).await?;
+            preload_records(&producers, partition_count, self.seed).await?;
         }
         self.producers.insert(workload, producers);
         Ok(())
@@ -219,11 +226,11 @@ impl Load {
 }
 
 /// Returns the item of this caller. Callers share the items evenly.
-fn item_for_caller<T: Clone>(items: &[T], caller: u64) -> Result<T, Failure> {
+fn item_for_caller<T: Clone>(items: &[T], caller_index: u64) -> Result<T, Failure> {
     if items.is_empty() {
         return Err(Failure("the benchmark has no connection".to_owned()));
     }
-    Ok(items[usize::try_from(caller)? % items.len()].clone())
+    Ok(items[usize::try_from(caller_index)? % items.len()].clone())
 }
 
 /// Returns the name of the topic. Names of topics contain no slash.
@@ -247,34 +254,34 @@ async fn run_key_caller(
     key_count: u64,
     mut rng: Stream,
     pacer: Arc<Pacer>,
-    tally: Tally,
+    collector: StatsCollector,
 ) -> Result<(), Failure> {
-    let mut now = Instant::now();
-    while let Some(sent_at) = pacer.next(now).await? {
+    let mut idle_since = Instant::now();
+    while let Some(sent_at) = pacer.wait_to_send(idle_since).await? {
         let key_index = rng.below(key_count);
         if workload == Workload::Write {
-            write(&client, key_index, &mut rng).await?;
+            write_key(&client, key_index, &mut rng).await?;
         } else {
-            read(&client, key_index).await?;
+            read_key(&client, key_index).await?;
         }
-        now = tally.record_request(sent_at, 1)?;
+        idle_since = collector.add_request(sent_at, 1)?;
     }
     Ok(())
 }
 
 /// Runs one caller, which sends one record at a time, each to a random partition.
-async fn produce(
+async fn run_producer(
     producer: Arc<Producer>,
     partition_count: u32,
     mut rng: Stream,
     pacer: Arc<Pacer>,
-    tally: Tally,
+    collector: StatsCollector,
 ) -> Result<(), Failure> {
-    let mut now = Instant::now();
-    while let Some(sent_at) = pacer.next(now).await? {
+    let mut idle_since = Instant::now();
+    while let Some(sent_at) = pacer.wait_to_send(idle_since).await? {
         let partition = rng.below(partition_count.into());
         send_record(&producer, partition, &mut rng).await?;
-        now = tally.record_request(sent_at, 1)?;
+        idle_since = collector.add_request(sent_at, 1)?;
     }
     Ok(())
 }
@@ -282,30 +289,30 @@ async fn produce(
 /// Runs one consumer, which reads one partition after the other, each from its start to its end.
 ///
 /// It knows how many records a partition has, so it never waits for more. Consumers start at different partitions.
-async fn consume(
+async fn run_consumer(
     manager: Arc<PartitionManager>,
     topic: String,
     partition_count: u32,
     caller_index: u64,
     pacer: Arc<Pacer>,
-    tally: Tally,
+    collector: StatsCollector,
 ) -> Result<(), Failure> {
     let partition_count = u64::from(partition_count);
     let mut partition = caller_index % partition_count;
     loop {
         let start = StartAt::Offset(Offset::default());
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
-        // `write_records` puts record `i` into partition `i % partition_count`, so the first partitions may have one more.
+        // `preload_records` puts record `i` into partition `i % partition_count`, so the first partitions may have one more.
         let mut remaining_records = (RECORD_COUNT - partition).div_ceil(partition_count);
         let mut sent_at = Instant::now();
         while remaining_records > 0 {
-            if pacer.next(Instant::now()).await?.is_none() {
+            if pacer.wait_to_send(Instant::now()).await?.is_none() {
                 return Ok(());
             }
             match consumer.next().await {
                 Ok(records) => {
                     let record_count = u64::try_from(records.len())?;
-                    sent_at = tally.record_request(sent_at, record_count)?;
+                    sent_at = collector.add_request(sent_at, record_count)?;
                     remaining_records = remaining_records.saturating_sub(record_count);
                 }
                 // With very many consumers, a node may lack the memory for a response until the poll times out. The
@@ -318,19 +325,19 @@ async fn consume(
     }
 }
 
-/// Writes the records that consumers read, evenly to all partitions. Each of [`PRELOAD_CALLERS`] callers has one record in
+/// Writes the records that consumers read, evenly to all partitions. Each of [`PRELOAD_CALLER_COUNT`] callers has one record in
 /// flight, as in the `produce` workload, so the batches have similar sizes.
-async fn write_records(
+async fn preload_records(
     producers: &[Arc<Producer>],
     partition_count: u32,
-    entropy: Seed,
+    seed: Seed,
 ) -> Result<(), Failure> {
     let mut callers = JoinSet::new();
-    for caller_index in 0..PRELOAD_CALLERS {
+    for caller_index in 0..PRELOAD_CALLER_COUNT {
         let producer = item_for_caller(producers, caller_index)?;
-        let mut rng = entropy.stream("records", caller_index);
+        let mut rng = seed.stream("records", caller_index);
         callers.spawn(async move {
-            for record_index in (caller_index..RECORD_COUNT).step_by(usize::try_from(PRELOAD_CALLERS)?) {
+            for record_index in (caller_index..RECORD_COUNT).step_by(usize::try_from(PRELOAD_CALLER_COUNT)?) {
                 send_record(&producer, record_index % u64::from(partition_count), &mut rng).await?;
             }
             Ok::<(), Failure>(())
@@ -345,13 +352,13 @@ async fn send_record(producer: &Producer, partition: u64, rng: &mut Stream) -> R
     Ok(())
 }
 
-async fn write(client: &Client, key_index: u64, rng: &mut Stream) -> Result<(), Failure> {
+async fn write_key(client: &Client, key_index: u64, rng: &mut Stream) -> Result<(), Failure> {
     let command = Command::Put { key: key_name(key_index), value: random_value(rng) };
     client.propose(command.encode()).await?;
     Ok(())
 }
 
-async fn read(client: &Client, key_index: u64) -> Result<(), Failure> {
+async fn read_key(client: &Client, key_index: u64) -> Result<(), Failure> {
     match client.get(key_name(key_index)).await? {
         Some(_) => Ok(()),
         None => Err(Failure(format!("key {key_index} was written, but is missing"))),

@@ -12,13 +12,13 @@
 
 mod attack;
 mod compare;
-mod counters;
 mod counts;
+mod host;
 mod load;
-mod machine;
 mod measurement;
 mod options;
 mod pace;
+mod profilers;
 mod report;
 
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ use crate::output::Failure;
 const MEMORY_CONFIG: &str = "  memory_bytes: 1073741824\n";
 
 /// Configuration that disables the recorder.
-const NO_RECORDER: &str = "  recorder: {enabled: false}\n";
+const NO_RECORDER_CONFIG: &str = "  recorder: {enabled: false}\n";
 
 pub async fn bench(options: &Options) -> Result<(), Failure> {
     let directory = options.dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -74,17 +74,18 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
         return compare::compare(program, &directory, options).await;
     }
     let mut cluster = Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}")).await?;
-    let mut unrecorded_cluster = None;
+    let mut baseline_cluster = None;
     if options.recorder_cost {
-        unrecorded_cluster = Some(
-            Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}{NO_RECORDER}")).await?,
+        baseline_cluster = Some(
+            Cluster::start(&directory, &format!("{PARTITIONING_CONFIG}{MEMORY_CONFIG}{NO_RECORDER_CONFIG}"))
+                .await?,
         );
     }
     // The processes are stopped even after a failure.
-    let result = measure(&cluster, unrecorded_cluster.as_ref(), options).await;
+    let result = measure(&cluster, baseline_cluster.as_ref(), options).await;
     cluster.stop().await;
-    if let Some(unrecorded_cluster) = &mut unrecorded_cluster {
-        unrecorded_cluster.stop().await;
+    if let Some(baseline_cluster) = &mut baseline_cluster {
+        baseline_cluster.stop().await;
     }
     let report = result?;
     if options.json {
@@ -97,29 +98,29 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
 
 async fn measure(
     cluster: &Cluster,
-    unrecorded_cluster: Option<&Cluster>,
+    baseline_cluster: Option<&Cluster>,
     options: &Options,
 ) -> Result<Report, Failure> {
     let mut bench = Bench::start(cluster, options).await?;
-    let mut unrecorded_bench = match unrecorded_cluster {
-        Some(unrecorded_cluster) => Some(Bench::start(unrecorded_cluster, options).await?),
+    let mut baseline_bench = match baseline_cluster {
+        Some(baseline_cluster) => Some(Bench::start(baseline_cluster, options).await?),
         None => None,
     };
     let disk = measure_disk(cluster).await?;
     let mut rows = Vec::new();
-    let timing = options.timing();
-    for (workload, clients) in options.rows() {
-        if let Some(unrecorded_bench) = &mut unrecorded_bench {
-            let row_before = unrecorded_bench.measure_row(workload, clients, timing).await?;
-            let row = bench.measure_row(workload, clients, timing).await?;
-            let row_after = unrecorded_bench.measure_row(workload, clients, timing).await?;
+    let phases = options.phases();
+    for (workload, caller_count) in options.rows() {
+        if let Some(baseline_bench) = &mut baseline_bench {
+            let row_before = baseline_bench.measure_row(workload, caller_count, phases).await?;
+            let row = bench.measure_row(workload, caller_count, phases).await?;
+            let row_after = baseline_bench.measure_row(workload, caller_count, phases).await?;
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrecorded { share }));
         } else if let Some(attack) = options.under_attack {
-            let row_before = bench.measure_row(workload, clients, timing).await?;
+            let row_before = bench.measure_row(workload, caller_count, phases).await?;
             let attackers = Attackers::start(cluster, attack)?;
-            let row = bench.measure_row(workload, clients, timing).await?;
+            let row = bench.measure_row(workload, caller_count, phases).await?;
             let action_count = attackers.stop().await;
-            let row_after = bench.measure_row(workload, clients, timing).await?;
+            let row_after = bench.measure_row(workload, caller_count, phases).await?;
             let attack_name = format!("{attack:?}").to_lowercase();
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Attack {
                 by: attack_name,
@@ -129,14 +130,14 @@ async fn measure(
         } else if options.restriction_cost {
             let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
             let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
-            let row_before = bench.measure_row(workload, clients, timing).await?;
+            let row_before = bench.measure_row(workload, caller_count, phases).await?;
             bench.operator.restrict(Caller::Client.into(), grants.into()).await?;
-            let row = bench.measure_row(workload, clients, timing).await?;
+            let row = bench.measure_row(workload, caller_count, phases).await?;
             bench.operator.unrestrict(Caller::Client.into()).await?;
-            let row_after = bench.measure_row(workload, clients, timing).await?;
+            let row_after = bench.measure_row(workload, caller_count, phases).await?;
             rows.extend(with_baseline(row_before, row, row_after, |share| Baseline::Unrestricted { share }));
         } else {
-            rows.push(bench.measure_row(workload, clients, timing).await?);
+            rows.push(bench.measure_row(workload, caller_count, phases).await?);
         }
     }
     Ok(Report { rows, disk })
@@ -157,7 +158,7 @@ fn with_baseline(
 mod tests {
     use clap::Parser;
 
-    use super::options::{CALLERS, CONSUMERS};
+    use super::options::{CALLER_COUNTS, CONSUMER_COUNTS};
     use super::*;
 
     #[derive(Parser)]
@@ -181,10 +182,10 @@ mod tests {
     fn all_rows_are_measured_unless_options_filter_them() {
         let rows = |arguments: &[&str]| {
             let rows = parse(arguments).unwrap().rows().into_iter();
-            rows.map(|(work, clients)| format!("{work} {clients}")).collect::<Vec<String>>()
+            rows.map(|(work, caller_count)| format!("{work} {caller_count}")).collect::<Vec<String>>()
         };
         let all = rows(&[]);
-        assert_eq!(all.len(), 5 * CALLERS.len() + 3 * CONSUMERS.len());
+        assert_eq!(all.len(), 5 * CALLER_COUNTS.len() + 3 * CONSUMER_COUNTS.len());
         assert_eq!((all[0].as_str(), all[all.len() - 1].as_str()), ("write 1", "consume/100 64"));
         assert_eq!(
             rows(&["--op", "consume", "--partitions", "6"]),

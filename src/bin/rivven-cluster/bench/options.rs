@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use super::attack::Attack;
 use super::load::Workload;
-use super::pace::Plan;
+use super::pace::Pacing;
 
 /// Default number of connections to the cluster.
 const DEFAULT_CONNECTIONS: usize = 16;
 /// Numbers of partitions of the topics.
 const PARTITION_COUNTS: [u32; 3] = [1, 6, 100];
 /// Numbers of concurrent callers.
-pub(super) const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
+pub(super) const CALLER_COUNTS: [u64; 5] = [1, 16, 64, 256, 1000];
 /// Number of partitions of the topic with `--counts`.
-const COUNTS_PARTITIONS: u32 = 6;
+const PROFILED_PARTITION_COUNT: u32 = 6;
 /// Numbers of concurrent callers with `--counts`.
-const COUNTS_CALLERS: [u64; 2] = [1, 256];
+const PROFILED_CALLER_COUNTS: [u64; 2] = [1, 256];
 /// Number of concurrent callers with `--rate`.
-const RATE_CALLERS: u64 = 1000;
+const FIXED_RATE_CALLER_COUNT: u64 = 1000;
 /// Numbers of concurrent consumers. A node has memory for about 120 of their answers at a time, so more consumers would
 /// mostly wait.
-pub(super) const CONSUMERS: [u64; 3] = [1, 16, 64];
+pub(super) const CONSUMER_COUNTS: [u64; 3] = [1, 16, 64];
 
 /// Operation to measure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -106,22 +106,22 @@ pub struct Options {
 
 /// How long a row is loaded before it is measured, and how long it is measured.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Timing {
-    pub(super) warm_up: Plan,
-    pub(super) measured: Plan,
+pub(super) struct Phases {
+    pub(super) warm_up: Pacing,
+    pub(super) measurement: Pacing,
 }
 
 impl Options {
-    pub(super) fn timing(&self) -> Timing {
-        Timing { warm_up: self.plan(self.warm_up), measured: self.plan(self.seconds) }
+    pub(super) fn phases(&self) -> Phases {
+        Phases { warm_up: self.pacing(self.warm_up), measurement: self.pacing(self.seconds) }
     }
 
-    fn plan(&self, seconds: u64) -> Plan {
+    fn pacing(&self, seconds: u64) -> Pacing {
         let duration = Duration::from_secs(seconds);
         match (self.rate, self.pause_ms.map(Duration::from_millis)) {
-            (Some(per_second), _) => Plan::Rate { per_second, seconds },
-            (None, Some(pause)) => Plan::Paused { duration, pause },
-            (None, None) => Plan::For(duration),
+            (Some(per_second), _) => Pacing::FixedRate { per_second, seconds },
+            (None, Some(pause)) => Pacing::TimedWithPauses { duration, pause },
+            (None, None) => Pacing::Timed(duration),
         }
     }
 
@@ -141,7 +141,7 @@ impl Options {
         };
         let partition_counts = match self.partitions {
             Some(partitions) => vec![partitions],
-            None if self.counts => vec![COUNTS_PARTITIONS],
+            None if self.counts => vec![PROFILED_PARTITION_COUNT],
             None => PARTITION_COUNTS.to_vec(),
         };
         let for_each_topic = |workload: fn(u32) -> Workload| {
@@ -150,18 +150,20 @@ impl Options {
         let workloads = operations.into_iter().flat_map(|operation| match operation {
             Operation::Write => vec![Workload::Write],
             Operation::Read => vec![Workload::Read],
-            Operation::Produce => for_each_topic(|partitions| Workload::Produce { partitions }),
-            Operation::Consume => for_each_topic(|partitions| Workload::Consume { partitions }),
+            Operation::Produce => for_each_topic(|partition_count| Workload::Produce { partition_count }),
+            Operation::Consume => for_each_topic(|partition_count| Workload::Consume { partition_count }),
         });
         let caller_counts = |workload: Workload| match (self.clients, workload) {
-            (Some(clients), _) => vec![clients],
-            (None, _) if self.counts => COUNTS_CALLERS.to_vec(),
-            (None, _) if self.rate.is_some() => vec![RATE_CALLERS],
-            (None, Workload::Consume { .. }) => CONSUMERS.to_vec(),
-            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLERS.to_vec(),
+            (Some(caller_count), _) => vec![caller_count],
+            (None, _) if self.counts => PROFILED_CALLER_COUNTS.to_vec(),
+            (None, _) if self.rate.is_some() => vec![FIXED_RATE_CALLER_COUNT],
+            (None, Workload::Consume { .. }) => CONSUMER_COUNTS.to_vec(),
+            (None, Workload::Write | Workload::Read | Workload::Produce { .. }) => CALLER_COUNTS.to_vec(),
         };
         workloads
-            .flat_map(|workload| caller_counts(workload).into_iter().map(move |clients| (workload, clients)))
+            .flat_map(|workload| {
+                caller_counts(workload).into_iter().map(move |caller_count| (workload, caller_count))
+            })
             .collect()
     }
 }

@@ -14,42 +14,42 @@ use tokio::time::{Instant, sleep_until};
 use crate::output::Failure;
 
 /// Shortest pause of the thread that releases requests. More wake-ups would take CPU time from the nodes.
-const TICK: Duration = Duration::from_micros(250);
+const SLEEP_MIN: Duration = Duration::from_micros(250);
 /// Time by which requests may fall behind their schedule before the measurement fails.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How many requests a run sends, and when.
 #[derive(Clone, Copy, Debug)]
-pub enum Plan {
+pub enum Pacing {
     /// A closed loop for this time.
-    For(Duration),
+    Timed(Duration),
     /// A closed loop in which each caller pauses before each request.
-    Paused { duration: Duration, pause: Duration },
+    TimedWithPauses { duration: Duration, pause: Duration },
     /// A closed loop of this many requests.
-    Requests(u64),
+    RequestCount(u64),
     /// This many requests per second, for this many seconds.
-    Rate { per_second: u32, seconds: u64 },
+    FixedRate { per_second: u32, seconds: u64 },
 }
 
 /// The progress of a run, which its callers share.
 pub struct Pacer {
-    plan: Plan,
-    pub began: Instant,
+    pacing: Pacing,
+    pub started_at: Instant,
     /// Number of requests that callers have taken.
-    taken_requests: AtomicU64,
+    next_request_index: AtomicU64,
     /// At a fixed rate, one permit for each request that is due. It is closed once all requests are due.
     due_permits: Semaphore,
 }
 
 impl Pacer {
-    pub fn start(plan: Plan) -> Arc<Pacer> {
+    pub fn start(pacing: Pacing) -> Arc<Pacer> {
         let pacer = Arc::new(Pacer {
-            plan,
-            began: Instant::now(),
-            taken_requests: AtomicU64::new(0),
+            pacing,
+            started_at: Instant::now(),
+            next_request_index: AtomicU64::new(0),
             due_permits: Semaphore::new(0),
         });
-        if let Plan::Rate { per_second, seconds } = plan {
+        if let Pacing::FixedRate { per_second, seconds } = pacing {
             // Tokio's timers would add up to two milliseconds to each latency.
             let pacer = Arc::downgrade(&pacer);
             std::thread::spawn(move || release_permits(&pacer, per_second, seconds * u64::from(per_second)));
@@ -57,18 +57,20 @@ impl Pacer {
         pacer
     }
 
-    /// Waits until a caller that is free since `now` is to send. Returns the time from which the latency counts, or `None`
+    /// Waits until a caller that is free since `idle_since` is to send. Returns the time from which the latency counts, or `None`
     /// at the end of the run.
-    pub async fn next(&self, now: Instant) -> Result<Option<Instant>, Failure> {
-        match self.plan {
-            Plan::For(duration) => Ok((now < self.began + duration).then_some(now)),
-            Plan::Paused { duration, pause } => {
-                let ends_at = self.began + duration;
-                sleep_until(ends_at.min(now + pause)).await;
-                Ok((now + pause < ends_at).then(Instant::now))
+    pub async fn wait_to_send(&self, idle_since: Instant) -> Result<Option<Instant>, Failure> {
+        match self.pacing {
+            Pacing::Timed(duration) => Ok((idle_since < self.started_at + duration).then_some(idle_since)),
+            Pacing::TimedWithPauses { duration, pause } => {
+                let ends_at = self.started_at + duration;
+                sleep_until(ends_at.min(idle_since + pause)).await;
+                Ok((idle_since + pause < ends_at).then(Instant::now))
             }
-            Plan::Requests(request_count) => Ok((self.take_request_index() < request_count).then_some(now)),
-            Plan::Rate { per_second, seconds } => {
+            Pacing::RequestCount(request_count) => {
+                Ok((self.take_request_index() < request_count).then_some(idle_since))
+            }
+            Pacing::FixedRate { per_second, seconds } => {
                 if let Ok(permit) = self.due_permits.acquire().await {
                     permit.forget();
                 }
@@ -77,7 +79,7 @@ impl Pacer {
                     return Ok(None);
                 }
                 let intended_at = self.intended_send_time(request_index, per_second);
-                if now > intended_at + LAG_MAX {
+                if idle_since > intended_at + LAG_MAX {
                     return Err(Failure(format!(
                         "requests are {LAG_MAX:?} behind the rate of {per_second} per second; lower --rate, or raise --clients"
                     )));
@@ -88,11 +90,11 @@ impl Pacer {
     }
 
     fn take_request_index(&self) -> u64 {
-        self.taken_requests.fetch_add(1, Ordering::Relaxed)
+        self.next_request_index.fetch_add(1, Ordering::Relaxed)
     }
 
     fn intended_send_time(&self, request_index: u64, per_second: u32) -> Instant {
-        self.began + Duration::from_secs(request_index + 1) / per_second
+        self.started_at + Duration::from_secs(request_index + 1) / per_second
     }
 }
 
@@ -109,7 +111,7 @@ fn release_permits(pacer: &Weak<Pacer>, per_second: u32, request_count: u64) {
         if released_count == request_count {
             return pacer.due_permits.close();
         }
-        std::thread::sleep((pacer.intended_send_time(released_count, per_second) - now).max(TICK));
+        std::thread::sleep((pacer.intended_send_time(released_count, per_second) - now).max(SLEEP_MIN));
     }
 }
 
@@ -119,32 +121,32 @@ mod tests {
 
     #[tokio::test]
     async fn latency_counts_from_the_intended_time_however_late_the_caller_is() {
-        let pacer = Pacer::start(Plan::Rate { per_second: 4, seconds: 1 });
+        let pacer = Pacer::start(Pacing::FixedRate { per_second: 4, seconds: 1 });
         let mut times = Vec::new();
-        while let Some(intended_at) = pacer.next(pacer.began + LAG_MAX).await.unwrap() {
+        while let Some(intended_at) = pacer.wait_to_send(pacer.started_at + LAG_MAX).await.unwrap() {
             assert!(intended_at <= Instant::now(), "no request is sent early");
-            times.push((intended_at - pacer.began).as_millis());
+            times.push((intended_at - pacer.started_at).as_millis());
         }
         assert_eq!(times, [250, 500, 750, 1000]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn pause_is_no_part_of_the_latency() {
-        let pacer = Pacer::start(Plan::Paused {
+        let pacer = Pacer::start(Pacing::TimedWithPauses {
             duration: Duration::from_secs(1),
             pause: Duration::from_millis(300),
         });
         let mut times = Vec::new();
-        while let Some(began) = pacer.next(Instant::now()).await.unwrap() {
-            times.push((began - pacer.began).as_millis());
+        while let Some(sent_at) = pacer.wait_to_send(Instant::now()).await.unwrap() {
+            times.push((sent_at - pacer.started_at).as_millis());
         }
-        assert_eq!((times, pacer.began.elapsed().as_millis()), (vec![300, 600, 900], 1000));
+        assert_eq!((times, pacer.started_at.elapsed().as_millis()), (vec![300, 600, 900], 1000));
     }
 
     #[tokio::test]
     async fn rate_that_cannot_be_sustained_fails() {
-        let pacer = Pacer::start(Plan::Rate { per_second: 1000, seconds: 1 });
-        let failure = pacer.next(pacer.began + 2 * LAG_MAX).await.unwrap_err();
+        let pacer = Pacer::start(Pacing::FixedRate { per_second: 1000, seconds: 1 });
+        let failure = pacer.wait_to_send(pacer.started_at + 2 * LAG_MAX).await.unwrap_err();
         assert!(failure.0.contains("lower --rate"), "{failure}");
     }
 }

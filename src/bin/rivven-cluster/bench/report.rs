@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub rows: Vec<Row>,
-    pub disk: Disk,
+    pub disk: DiskLatency,
 }
 
 /// Measurement of one operation with one number of callers.
@@ -70,7 +70,7 @@ pub enum Baseline {
 
 /// Latency of the disk alone: three concurrent writers overwrite 4 KiB at a time, and call fdatasync after each write.
 #[derive(Debug, Serialize)]
-pub struct Disk {
+pub struct DiskLatency {
     pub p50_us: u64,
     pub p99_us: u64,
 }
@@ -83,9 +83,9 @@ pub fn to_float(count: u64) -> f64 {
     f64::from(high_half) * two_to_the_32 + f64::from(low_half)
 }
 
-impl fmt::Display for Disk {
+impl fmt::Display for DiskLatency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Disk { p50_us, p99_us } = self;
+        let DiskLatency { p50_us, p99_us } = self;
         write!(f, "disk: pwrite + fdatasync of 4 KiB, three writers: p50 {p50_us} us, p99 {p99_us} us")
     }
 }

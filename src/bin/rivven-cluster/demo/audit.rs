@@ -8,7 +8,7 @@ use rivven_cluster::raft::Entry;
 use rivven_cluster::session::command_in;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::workload::Ledger;
+use super::workload::Outcomes;
 use crate::cluster::Cluster;
 use crate::output::Failure;
 
@@ -18,7 +18,7 @@ const ENTRIES_PER_REQUEST: u32 = 2000;
 /// Result of an audit that found no loss.
 pub struct AuditSummary {
     /// Number of entries in the log of each node.
-    pub entries: usize,
+    pub entry_count: usize,
     /// Number of commands of unknown outcome that took effect.
     pub unknown_written_count: usize,
 }
@@ -30,10 +30,10 @@ pub async fn wait_until_applied(
     cluster: &Cluster,
     min_index: u64,
 ) -> Result<LogIndex, Failure> {
-    let highest_applied = applied(operator, cluster).await.into_iter().flatten().max();
+    let highest_applied = applied_indexes(operator, cluster).await.into_iter().flatten().max();
     let target = highest_applied.map(|index| index.max(LogIndex::new(min_index)));
     loop {
-        let indexes = applied(operator, cluster).await;
+        let indexes = applied_indexes(operator, cluster).await;
         if let Some(target) = target
             && indexes.iter().all(|index| index.is_some_and(|index| index >= target))
         {
@@ -44,7 +44,7 @@ pub async fn wait_until_applied(
 }
 
 /// Returns the last applied index of each node, or `None` if it does not answer.
-async fn applied(operator: &Client, cluster: &Cluster) -> Vec<Option<LogIndex>> {
+async fn applied_indexes(operator: &Client, cluster: &Cluster) -> Vec<Option<LogIndex>> {
     let mut applied = Vec::new();
     for address in cluster.addresses_by_node().values() {
         let status = operator.status(address).await.ok().and_then(|status| status.raft);
@@ -59,7 +59,7 @@ async fn applied(operator: &Client, cluster: &Cluster) -> Vec<Option<LogIndex>> 
 pub async fn audit(
     operator: &Client,
     cluster: &Cluster,
-    ledger: &Ledger,
+    outcomes: &Outcomes,
     last_index: LogIndex,
 ) -> Result<AuditSummary, Failure> {
     let mut logs = Vec::new();
@@ -80,7 +80,7 @@ pub async fn audit(
             indexes_by_command.entry(command).or_default().push(entry.at.index.value());
         }
     }
-    for (command, index) in &ledger.acknowledged {
+    for (command, index) in &outcomes.acknowledged {
         if indexes_by_command.get(&command[..]) != Some(&vec![*index]) {
             let found_indexes = indexes_by_command.get(&command[..]);
             return Err(audit_failure(&format!(
@@ -88,19 +88,19 @@ pub async fn audit(
             )));
         }
     }
-    if ledger.failed.iter().any(|command| indexes_by_command.contains_key(&command[..])) {
+    if outcomes.failed.iter().any(|command| indexes_by_command.contains_key(&command[..])) {
         return Err(audit_failure("a command that was reported as failed is in the log"));
     }
     let unknown_written_count =
-        ledger.unknown.iter().filter(|command| indexes_by_command.contains_key(&command[..])).count();
-    Ok(AuditSummary { entries: log.len(), unknown_written_count })
+        outcomes.unknown.iter().filter(|command| indexes_by_command.contains_key(&command[..])).count();
+    Ok(AuditSummary { entry_count: log.len(), unknown_written_count })
 }
 
 async fn read_log(operator: &Client, address: &PeerName) -> Result<Vec<Entry>, Failure> {
     let mut log: Vec<Entry> = Vec::new();
     loop {
-        let from = log.last().map_or(LogIndex::new(0), |entry| entry.at.index.next());
-        let entries = operator.entries(address, from, ENTRIES_PER_REQUEST).await?;
+        let next_index = log.last().map_or(LogIndex::new(0), |entry| entry.at.index.next());
+        let entries = operator.entries(address, next_index, ENTRIES_PER_REQUEST).await?;
         if entries.is_empty() {
             return Ok(log);
         }

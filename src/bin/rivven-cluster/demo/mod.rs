@@ -22,15 +22,15 @@ use rivven_cluster::raft::Role;
 use rivven_cluster::session::Proposal;
 use tokio::time::Instant;
 
-use self::progress::{print_above_bar, progress};
+use self::progress::{new_progress_bar, print_above_bar};
 use self::timeouts::{CLIENT_TIMEOUT, with_step_timeout};
-use self::workload::{Ledger, Workload};
+use self::workload::{Outcomes, Workload};
 use crate::cluster::{Cluster, SoftStateChange, random_node};
 use crate::output::{DEBUG_BUILD_NOTE, Failure};
 
 /// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
 /// is the one that users get.
-const RAFT_CONFIG: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
+const NO_SNAPSHOTS_CONFIG: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
 /// After two and a half seconds without a heartbeat, a node loses its partition leaderships.
 const PARTITIONING_CONFIG: &str =
     "  partitioning:\n    fence_delay_ms: 2000\n    silence_max_ms: 2500\n    unfence_hold_ms: 500\n";
@@ -68,7 +68,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
     if cfg!(debug_assertions) {
         println!("{DEBUG_BUILD_NOTE}");
     }
-    let extra_config = RAFT_CONFIG.to_owned() + PARTITIONING_CONFIG;
+    let extra_config = NO_SNAPSHOTS_CONFIG.to_owned() + PARTITIONING_CONFIG;
     let mut cluster = Cluster::start(&std::env::temp_dir(), &extra_config).await?;
     // The processes are stopped even after a failure.
     let mut result = run(&mut cluster, options).await;
@@ -104,7 +104,7 @@ struct Failover {
 async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let started_at = Instant::now();
     println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.directory().display());
-    let first_leader = wait_for_leader_after(cluster, Term::new(0)).await?;
+    let first_leader = wait_for_leader_after_term(cluster, Term::new(0)).await?;
     println!(
         "node {} leads term {} after {}",
         first_leader.node,
@@ -113,13 +113,13 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     );
 
     let total_commands = options.commands * options.rounds;
-    let bar = progress(total_commands);
+    let bar = new_progress_bar(total_commands);
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     let workload = Workload::start(total_commands, options.clients, client, bar.clone());
     with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
     let failover = kill_leader(cluster, &first_leader, &bar).await?;
-    let catch_up_time = restart(cluster, &operator, first_leader.node).await?;
+    let catch_up_time = restart_and_catch_up(cluster, &operator, first_leader.node).await?;
     let mut rng = system_entropy()?.stream("demo victims", 0);
     for round in 1..options.rounds {
         let round_midpoint = round * options.commands + options.commands / 2;
@@ -128,32 +128,36 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
         let victim = random_node(&mut rng);
         cluster.kill(victim).await?;
         print_above_bar(&bar, &format!("killed node {victim} with SIGKILL"));
-        restart(cluster, &operator, victim).await?;
+        restart_and_catch_up(cluster, &operator, victim).await?;
     }
-    let ledger = with_step_timeout("the rest of the commands", workload.finish()).await??;
+    let outcomes = with_step_timeout("the rest of the commands", workload.finish()).await??;
     bar.finish_and_clear();
-    let last_acknowledged_index = ledger.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
+    let last_acknowledged_index = outcomes.acknowledged.iter().map(|(_, index)| *index).max().unwrap_or(0);
     let applied_index = with_step_timeout(
         "all nodes to agree",
         audit::wait_until_applied(&operator, cluster, last_acknowledged_index),
     )
     .await??;
-    let summary = audit::audit(&operator, cluster, &ledger, applied_index).await?;
-    report(&failover, catch_up_time, &ledger, &summary);
+    let summary = audit::audit(&operator, cluster, &outcomes, applied_index).await?;
+    print_command_report(&failover, catch_up_time, &outcomes, &summary);
     if options.records > 0 {
-        let bar = progress(options.records * options.record_rounds);
+        let bar = new_progress_bar(options.records * options.record_rounds);
         let plan = records::Plan { records: options.records, rounds: options.record_rounds };
         let summary = records::run(cluster, &plan, &mut rng, &bar).await?;
         bar.finish_and_clear();
-        report_records(&summary);
+        print_record_report(&summary);
     }
     Ok(())
 }
 
 /// Restarts a killed node. Returns the time until it had caught up with the others.
-async fn restart(cluster: &mut Cluster, operator: &Client, node: u64) -> Result<Duration, Failure> {
+async fn restart_and_catch_up(
+    cluster: &mut Cluster,
+    operator: &Client,
+    node: u64,
+) -> Result<Duration, Failure> {
     let restarted_at = Instant::now();
-    cluster.restart(node).await?;
+    cluster.start_node(node).await?;
     // The target is then the highest index that any node has applied.
     let min_index = 0;
     with_step_timeout("a killed node to catch up", audit::wait_until_applied(operator, cluster, min_index))
@@ -169,19 +173,19 @@ async fn kill_leader(
     let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let survivors = cluster.addresses_by_node().into_iter().filter(|(node, _)| *node != leader.node);
     let survivors = survivors.map(|(_, address)| address).collect();
-    cluster.discard_events();
+    cluster.discard_soft_states();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
     print_above_bar(bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
     let probe = tokio::spawn(wait_for_first_commit(probe_client, survivors, leader.term));
     let detected_at = wait_for_campaign(cluster).await?;
-    let new_leader = wait_for_leader_after(cluster, leader.term).await?;
+    let new_leader = wait_for_leader_after_term(cluster, leader.term).await?;
     let committed_at = with_step_timeout("a commit after the election", probe).await??;
     print_above_bar(bar, &format!("node {} leads term {}", new_leader.node, new_leader.term));
     Ok(Failover {
         detection: detected_at - killed_at,
-        election: new_leader.at - detected_at,
-        first_commit: committed_at - new_leader.at,
+        election: new_leader.observed_at - detected_at,
+        first_commit: committed_at - new_leader.observed_at,
     })
 }
 
@@ -189,15 +193,18 @@ async fn kill_leader(
 struct ElectedLeader {
     node: u64,
     term: Term,
-    at: Instant,
+    observed_at: Instant,
 }
 
-async fn wait_for_leader_after(cluster: &mut Cluster, previous_term: Term) -> Result<ElectedLeader, Failure> {
+async fn wait_for_leader_after_term(
+    cluster: &mut Cluster,
+    previous_term: Term,
+) -> Result<ElectedLeader, Failure> {
     with_step_timeout("a leader", async {
         loop {
-            let SoftStateChange { node, soft_state, at } = cluster.next_soft_state().await?;
+            let SoftStateChange { node, soft_state, observed_at } = cluster.next_soft_state().await?;
             if soft_state.role == Role::Leader && soft_state.term > previous_term {
-                return Ok(ElectedLeader { node, term: soft_state.term, at });
+                return Ok(ElectedLeader { node, term: soft_state.term, observed_at });
             }
         }
     })
@@ -207,9 +214,9 @@ async fn wait_for_leader_after(cluster: &mut Cluster, previous_term: Term) -> Re
 async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
     with_step_timeout("a survivor to detect the failure", async {
         loop {
-            let SoftStateChange { soft_state, at, .. } = cluster.next_soft_state().await?;
+            let SoftStateChange { soft_state, observed_at, .. } = cluster.next_soft_state().await?;
             if matches!(soft_state.role, Role::PreCandidate | Role::Candidate) {
-                return Ok(at);
+                return Ok(observed_at);
             }
         }
     })
@@ -236,7 +243,12 @@ fn format_millis(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
-fn report(failover: &Failover, catch_up_time: Duration, ledger: &Ledger, summary: &audit::AuditSummary) {
+fn print_command_report(
+    failover: &Failover,
+    catch_up_time: Duration,
+    outcomes: &Outcomes,
+    summary: &audit::AuditSummary,
+) {
     let failover_time = failover.detection + failover.election + failover.first_commit;
     println!();
     println!("  leader killed -> detected          {:>8}", format_millis(failover.detection));
@@ -245,20 +257,20 @@ fn report(failover: &Failover, catch_up_time: Duration, ledger: &Ledger, summary
     println!("  leader killed -> first commit      {:>8}", format_millis(failover_time));
     println!("  killed node restarted -> caught up {:>8}", format_millis(catch_up_time));
     println!();
-    println!("  commands acknowledged              {:>8}", ledger.acknowledged.len());
-    println!("  commands failed (never appended)   {:>8}", ledger.failed.len());
-    println!("  commands of unknown outcome        {:>8}", ledger.unknown.len());
+    println!("  commands acknowledged              {:>8}", outcomes.acknowledged.len());
+    println!("  commands failed (never appended)   {:>8}", outcomes.failed.len());
+    println!("  commands of unknown outcome        {:>8}", outcomes.unknown.len());
     println!("    of these found in the log        {:>8}", summary.unknown_written_count);
-    println!("  log entries, equal on all nodes    {:>8}", summary.entries);
+    println!("  log entries, equal on all nodes    {:>8}", summary.entry_count);
     println!();
 }
 
-fn report_records(summary: &records::AuditSummary) {
+fn print_record_report(summary: &records::AuditSummary) {
     println!();
     println!("  records acknowledged               {:>8}", summary.acknowledged);
     println!("    on each replica once, in order   {:>8}", summary.acknowledged);
     println!("  records of unknown outcome         {:>8}", summary.unknown);
     println!("    of these found                   {:>8}", summary.unknown_written_count);
-    println!("  the slowest record took            {:>8}", format_millis(summary.slowest_latency));
+    println!("  the slowest record took            {:>8}", format_millis(summary.max_latency));
     println!();
 }

@@ -2,7 +2,7 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-pub(super) fn progress(length: u64) -> ProgressBar {
+pub(super) fn new_progress_bar(length: u64) -> ProgressBar {
     let template =
         if cfg!(debug_assertions) { "{bar:40} {pos}/{len}" } else { "{bar:40} {pos}/{len}, {per_sec}" };
     let style = ProgressStyle::with_template(template);

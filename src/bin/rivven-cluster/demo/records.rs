@@ -30,7 +30,7 @@ const TOPIC: &str = "demo";
 /// Number of its partitions.
 const PARTITION_COUNT: u32 = 6;
 /// Number of callers that produce at the same time. Each sends its next record when the last one is acknowledged.
-const CALLER_COUNT: u64 = 96;
+const WORKER_COUNT: u64 = 96;
 /// Pause of a caller between two records if there are several rounds, so that records are produced in all of them.
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for which a node is paused. It is long enough for other nodes to become leaders.
@@ -40,7 +40,7 @@ const DOWNTIME: Duration = Duration::from_millis(500);
 /// Time after which the cluster has detected that a node was killed and restarted.
 const DETECTION_TIME: Duration = Duration::from_millis(2500);
 /// Maximum time for producing, and for checking.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of an audit that found no loss.
 pub struct AuditSummary {
@@ -51,22 +51,22 @@ pub struct AuditSummary {
     /// Number of records of unknown outcome that were written.
     pub unknown_written_count: usize,
     /// Time that the slowest record took.
-    pub slowest_latency: Duration,
+    pub max_latency: Duration,
 }
 
 /// Answers that the callers received.
 #[derive(Default)]
 struct ProduceResults {
     /// The records of each caller are in the order in which it sent them.
-    acknowledged: Vec<Acknowledged>,
+    acknowledged: Vec<AcknowledgedRecord>,
     /// Serial numbers of the records of unknown outcome.
     unknown: Vec<u64>,
-    slowest_latency: Duration,
+    max_latency: Duration,
 }
 
-struct Acknowledged {
+struct AcknowledgedRecord {
     partition: u32,
-    caller: u64,
+    worker_index: u64,
     /// Serial number of the record, which is also its value.
     serial_number: u64,
     offset: Offset,
@@ -94,18 +94,18 @@ pub async fn run(
     manager.create_topic(NewTopic::new(TOPIC, PARTITION_COUNT)).await?;
     let manager = Arc::new(manager);
     let producer = Arc::new(Producer::new(manager.clone(), TOPIC, ProducerSettings::default()));
-    let next_record_number = Arc::new(AtomicU64::new(0));
+    let next_serial_number = Arc::new(AtomicU64::new(0));
     let results = Arc::new(Mutex::new(ProduceResults::default()));
-    let mut callers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for caller in 0..CALLER_COUNT {
-        let next_record_number = next_record_number.clone();
+    let mut workers: JoinSet<Result<(), Failure>> = JoinSet::new();
+    for worker_index in 0..WORKER_COUNT {
+        let next_serial_number = next_serial_number.clone();
         let results = results.clone();
         let bar = bar.clone();
-        callers.spawn(produce(producer.clone(), caller, *plan, next_record_number, results, bar));
+        workers.spawn(run_worker(producer.clone(), worker_index, *plan, next_serial_number, results, bar));
     }
     for round in 0..plan.rounds {
         let round_midpoint = plan.records * round + plan.records / 2;
-        while next_record_number.load(Ordering::Relaxed) < round_midpoint {
+        while next_serial_number.load(Ordering::Relaxed) < round_midpoint {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let leader = manager.route(TOPIC, RouteBy::Partition(0)).map(|route| route.leader.value());
@@ -116,19 +116,19 @@ pub async fn run(
         let should_pause = round > 0 && rng.chance(1, 2);
         inject_fault(cluster, victim, should_pause, bar).await?;
         let in_sync = wait_until_in_sync(&manager);
-        with_timeout(TIMEOUT, "a node to be in sync again", in_sync).await?;
+        with_timeout(PHASE_TIMEOUT, "a node to be in sync again", in_sync).await?;
     }
-    let remaining_callers = async {
-        while let Some(joined) = callers.join_next().await {
-            let caller_result = joined?;
-            caller_result?;
+    let join_workers = async {
+        while let Some(joined) = workers.join_next().await {
+            let worker_result = joined?;
+            worker_result?;
         }
         Ok::<(), Failure>(())
     };
-    with_timeout(TIMEOUT, "the rest of the records", remaining_callers).await??;
+    with_timeout(PHASE_TIMEOUT, "the rest of the records", join_workers).await??;
     let results = std::mem::take(&mut *lock(&results));
     let audit_future = audit(cluster, &client, &manager, results);
-    with_timeout(TIMEOUT, "all replicas to have all records", audit_future).await?
+    with_timeout(PHASE_TIMEOUT, "all replicas to have all records", audit_future).await?
 }
 
 /// Kills and restarts a node, or pauses it until other nodes lead its partitions.
@@ -150,7 +150,7 @@ async fn inject_fault(
         print_above_bar(bar, &format!("killed node {victim} with SIGKILL"));
         cluster.kill(victim).await?;
         tokio::time::sleep(DOWNTIME).await;
-        cluster.restart(victim).await
+        cluster.start_node(victim).await
     }
 }
 
@@ -170,17 +170,17 @@ async fn wait_until_in_sync(manager: &PartitionManager) {
 }
 
 /// Runs one caller, which sends its next record when the previous one has a result.
-async fn produce(
+async fn run_worker(
     producer: Arc<Producer>,
-    caller: u64,
+    worker_index: u64,
     plan: Plan,
-    next_record_number: Arc<AtomicU64>,
+    next_serial_number: Arc<AtomicU64>,
     results: Arc<Mutex<ProduceResults>>,
     bar: ProgressBar,
 ) -> Result<(), Failure> {
-    let partition = u32::try_from(caller % u64::from(PARTITION_COUNT))?;
+    let partition = u32::try_from(worker_index % u64::from(PARTITION_COUNT))?;
     loop {
-        let serial_number = next_record_number.fetch_add(1, Ordering::Relaxed);
+        let serial_number = next_serial_number.fetch_add(1, Ordering::Relaxed);
         if serial_number >= plan.records * plan.rounds {
             return Ok(());
         }
@@ -191,13 +191,18 @@ async fn produce(
         let record = Record { key: None, value: serial_number.to_string().into() };
         let send_result = producer.send_to(partition, record).await;
         let mut results = lock(&results);
-        results.slowest_latency = results.slowest_latency.max(sent_at.elapsed());
+        results.max_latency = results.max_latency.max(sent_at.elapsed());
         match send_result {
             Ok(written) => {
                 let offset = written
                     .offset
                     .ok_or_else(|| audit_failure("a record was acknowledged without an offset"))?;
-                results.acknowledged.push(Acknowledged { partition, caller, serial_number, offset });
+                results.acknowledged.push(AcknowledgedRecord {
+                    partition,
+                    worker_index,
+                    serial_number,
+                    offset,
+                });
             }
             Err(ProduceFailure::Unknown(_)) => results.unknown.push(serial_number),
             Err(error) => return Err(error.into()),
@@ -217,11 +222,11 @@ async fn audit(
     let mut locations_by_value = SortedMap::new();
     for partition in 0..PARTITION_COUNT {
         let records_of_partition = results.acknowledged.iter().filter(|record| record.partition == partition);
-        let end = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
+        let end_offset = records_of_partition.map(|record| record.offset.plus(1)).max().unwrap_or_default();
         let mut logs = Vec::new();
         for address in cluster.addresses_by_node().values() {
             let id = manager.route(TOPIC, RouteBy::Partition(partition))?.partition;
-            logs.push(read_replica(client, address, id, end).await?);
+            logs.push(read_replica(client, address, id, end_offset).await?);
         }
         if logs.iter().any(|log| *log != logs[0]) {
             return Err(audit_failure(&format!("the replicas of partition {partition} differ")));
@@ -235,14 +240,14 @@ async fn audit(
             }
         }
     }
-    let mut last_offset_by_caller = SortedMap::new();
-    for Acknowledged { partition, caller, serial_number, offset } in &results.acknowledged {
+    let mut last_offset_by_worker = SortedMap::new();
+    for AcknowledgedRecord { partition, worker_index, serial_number, offset } in &results.acknowledged {
         if locations_by_value.get(serial_number.to_string().as_bytes()) != Some(&(*partition, *offset)) {
             return Err(audit_failure(&format!(
                 "record {serial_number} is not at offset {offset} of partition {partition}"
             )));
         }
-        let previous_offset = last_offset_by_caller.insert(*caller, *offset);
+        let previous_offset = last_offset_by_worker.insert(*worker_index, *offset);
         if previous_offset.is_some_and(|previous_offset| previous_offset >= *offset) {
             return Err(audit_failure(&format!(
                 "record {serial_number} comes before an earlier record of the same caller"
@@ -254,27 +259,32 @@ async fn audit(
         acknowledged: results.acknowledged.len(),
         unknown: results.unknown.len(),
         unknown_written_count: results.unknown.iter().filter(is_written).count(),
-        slowest_latency: results.slowest_latency,
+        max_latency: results.max_latency,
     })
 }
 
-/// Reads the records of a partition from one replica up to `end`. Waits until the replica knows that they are
+/// Reads the records of a partition from one replica up to `end_offset`. Waits until the replica knows that they are
 /// committed.
 async fn read_replica(
     client: &Client,
     address: &PeerName,
     partition: PartitionId,
-    end: Offset,
+    end_offset: Offset,
 ) -> Result<Vec<(Offset, Vec<u8>)>, Failure> {
     let mut log: Vec<(Offset, Vec<u8>)> = Vec::new();
     loop {
-        let from = log.last().map_or(Offset::default(), |(offset, _)| offset.plus(1));
-        if from >= end {
-            log.retain(|(offset, _)| *offset < end);
+        let next_offset = log.last().map_or(Offset::default(), |(offset, _)| offset.plus(1));
+        if next_offset >= end_offset {
+            log.retain(|(offset, _)| *offset < end_offset);
             return Ok(log);
         }
         // `from_anybody` lets a follower serve the read.
-        let consume = Consume { from, bytes: 1 << 20, wait: Duration::from_millis(100), from_anybody: true };
+        let consume = Consume {
+            from: next_offset,
+            bytes: 1 << 20,
+            wait: Duration::from_millis(100),
+            from_anybody: true,
+        };
         let consume_request = PartitionRequest::Consume(consume);
         match client.request(address, Request::Ask { partition, epoch: None, ask: consume_request }).await {
             Ok(Reply::Told(Ok(Answer::Consumed { batches, .. }))) => {

@@ -16,7 +16,7 @@ use crate::output::Failure;
 
 /// Outcome of each command. The bytes of a command identify it, because they are unique.
 #[derive(Default)]
-pub struct Ledger {
+pub struct Outcomes {
     /// Acknowledged commands, each with the index in its acknowledgement.
     pub acknowledged: Vec<(Bytes, u64)>,
     /// Commands that were certainly never appended.
@@ -35,21 +35,21 @@ struct Shared {
     client: Client,
     command_count: u64,
     next_command_number: AtomicU64,
-    ledger: Mutex<Ledger>,
+    outcomes: Mutex<Outcomes>,
     bar: ProgressBar,
 }
 
 impl Workload {
-    pub fn start(command_count: u64, client_count: u64, client: Client, bar: ProgressBar) -> Workload {
+    pub fn start(command_count: u64, worker_count: u64, client: Client, bar: ProgressBar) -> Workload {
         let shared = Arc::new(Shared {
             client,
             command_count,
             next_command_number: AtomicU64::new(0),
-            ledger: Mutex::default(),
+            outcomes: Mutex::default(),
             bar,
         });
         let mut workers = JoinSet::new();
-        for _ in 0..client_count {
+        for _ in 0..worker_count {
             workers.spawn(run_worker(Arc::clone(&shared)));
         }
         Workload { workers, shared }
@@ -63,12 +63,12 @@ impl Workload {
     }
 
     /// Waits until every command has an outcome.
-    pub async fn finish(mut self) -> Result<Ledger, Failure> {
+    pub async fn finish(mut self) -> Result<Outcomes, Failure> {
         while let Some(worker_result) = self.workers.join_next().await {
             worker_result?;
         }
-        let mut ledger = lock(&self.shared.ledger);
-        Ok(std::mem::take(&mut ledger))
+        let mut outcomes = lock(&self.shared.outcomes);
+        Ok(std::mem::take(&mut outcomes))
     }
 }
 
@@ -83,16 +83,16 @@ async fn run_worker(shared: Arc<Shared>) {
         let value = format!("value {command_number}");
         let command = Command::Put { key: Bytes::from(key), value: Bytes::from(value) }.encode();
         let outcome = shared.client.propose(command.clone()).await;
-        let mut ledger = lock(&shared.ledger);
+        let mut outcomes = lock(&shared.outcomes);
         match outcome {
             Ok(committed) => {
-                ledger.acknowledged.push((command, committed.at.index.value()));
+                outcomes.acknowledged.push((command, committed.at.index.value()));
             }
             Err(ClientError::Unknown(_)) => {
-                ledger.unknown.insert(command);
+                outcomes.unknown.insert(command);
             }
             Err(_) => {
-                ledger.failed.insert(command);
+                outcomes.failed.insert(command);
             }
         }
         shared.bar.inc(1);

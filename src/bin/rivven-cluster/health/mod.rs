@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::json::ProblemJson;
 use self::survey::{Survey, Surveyor};
-use crate::connection::{ConnectionOptions, id};
+use crate::connection::{ConnectionOptions, to_node_id};
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 use crate::waiting::with_wait_notice;
@@ -74,7 +74,7 @@ enum Condition {
 
 pub async fn health(options: &Options) -> Result<(), Failure> {
     let condition = match (options.can_stop, options.tolerates) {
-        (Some(node), _) => Condition::CanStop(id(node)?),
+        (Some(node), _) => Condition::CanStop(to_node_id(node)?),
         (None, Some(failures)) => Condition::Tolerates(failures),
         (None, None) => Condition::Healthy,
     };

@@ -61,12 +61,12 @@ pub struct Placement {
 impl Surveyor {
     /// Opens a client that waits this long for a leader.
     pub fn open(connection: &ConnectionOptions, timeout: Duration) -> Result<Surveyor, Failure> {
-        let cluster = connection.cluster()?;
+        let cluster_config = connection.read_cluster_config()?;
         Ok(Surveyor {
             client: connection.client_with_default_timeout(timeout)?.with_timeout(timeout),
-            cluster: cluster.credentials.identity().cluster.clone(),
-            certificate_expires_at: cluster.credentials.expires(),
-            addresses: cluster.addresses,
+            cluster: cluster_config.credentials.identity().cluster.clone(),
+            certificate_expires_at: cluster_config.credentials.expires(),
+            addresses: cluster_config.addresses,
         })
     }
 

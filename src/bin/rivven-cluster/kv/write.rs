@@ -83,7 +83,7 @@ async fn confirm_deletion(
     } else {
         return Ok(());
     };
-    if !confirmation.is_needed() {
+    if !confirmation.will_ask() {
         return Ok(());
     }
     match client.count(range.clone()).await? {

@@ -209,7 +209,7 @@ fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Res
     Ok(match value {
         Some(value) => bytes(value),
         None if ClientFile::is_at(&connection.config) => {
-            connection.cluster()?.credentials.sender().principal.to_string().into()
+            connection.read_cluster_config()?.credentials.sender().principal.to_string().into()
         }
         None => crate::file::read(&connection.config)?.runnable.advertise_address.to_string().into(),
     })

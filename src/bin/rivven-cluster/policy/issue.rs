@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::grants::describe_grants;
 use crate::certs::is_world_readable;
-use crate::connection::{Cluster, ConnectionOptions};
+use crate::connection::{ClusterConfig, ConnectionOptions};
 use crate::output::Failure;
 use crate::values;
 
@@ -48,16 +48,16 @@ struct ReplacedCertificate {
 
 impl IssueOptions {
     pub async fn run(&self, connection: &ConnectionOptions) -> Result<(), Failure> {
-        let cluster = connection.cluster()?;
+        let cluster_config = connection.read_cluster_config()?;
         let name = self.name;
         let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
-        let credentials = self.issue(connection, &cluster, requested_expiry)?;
+        let credentials = self.issue(connection, &cluster_config, requested_expiry)?;
         let writes_to_stdout = self.out.as_deref().is_some_and(is_standard_output);
         let print_line =
             |line: String| if writes_to_stdout { eprintln!("{line}") } else { println!("{line}") };
         let (path, replaced_certificate) = match name.role() {
-            Caller::Node(_) => self.write_for_node(&cluster, &credentials)?,
-            Caller::Client | Caller::Operator => self.write_file(&cluster, &credentials)?,
+            Caller::Node(_) => self.write_for_node(&cluster_config, &credentials)?,
+            Caller::Client | Caller::Operator => self.write_file(&cluster_config, &credentials)?,
         };
         print_line(format!("created {} for {name}; keep it secret", path.display()));
         if let Some(id) = credentials.sender().certificate {
@@ -72,7 +72,7 @@ impl IssueOptions {
         if let Some(id) = replaced_certificate.id {
             print_line(format!("replaces     {id}, which works until it expires or is revoked"));
         }
-        print_line(format!("access       {}", describe_access(&cluster, &credentials).await));
+        print_line(format!("access       {}", describe_access(&cluster_config, &credentials).await));
         // A certificate stores whole seconds, so a difference of up to one second is only rounding.
         if actual_expiry
             .is_some_and(|actual_expiry| actual_expiry + Duration::from_secs(1) < requested_expiry)
@@ -99,10 +99,10 @@ impl IssueOptions {
     fn issue(
         &self,
         connection: &ConnectionOptions,
-        cluster: &Cluster,
+        cluster_config: &ClusterConfig,
         requested_expiry: SystemTime,
     ) -> Result<Credentials, Failure> {
-        let node_authority = match &cluster.node {
+        let node_authority = match &cluster_config.node_file {
             Some(node) if Authority::exists(&node.authority) => Some(&node.authority),
             Some(_) | None => None,
         };
@@ -112,10 +112,10 @@ impl IssueOptions {
                     .to_owned(),
             )
         })?;
-        let cluster_name = cluster.credentials.identity().cluster.clone();
+        let cluster_name = cluster_config.credentials.identity().cluster.clone();
         let credentials =
             Authority::read(directory)?.issue_named(self.name, cluster_name, requested_expiry)?;
-        credentials.trusted_by(&cluster.credentials).map_err(|error| {
+        credentials.trusted_by(&cluster_config.credentials).map_err(|error| {
             Failure(format!(
                 "{} does not trust the CA in {}: {error}; an intermediate CA needs the CAs above it in its ca.pem",
                 connection.config.display(),
@@ -127,7 +127,7 @@ impl IssueOptions {
     /// Writes the file of a client or an operator. Returns its path, and the certificate that it had before.
     fn write_file(
         &self,
-        cluster: &Cluster,
+        cluster_config: &ClusterConfig,
         credentials: &Credentials,
     ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
         let name = self.name;
@@ -149,17 +149,22 @@ impl IssueOptions {
         let mut addresses = self.addresses.clone();
         if addresses.is_empty() {
             addresses = previous_file.map(|file| file.addresses).unwrap_or_default();
-            for kept_address in addresses.iter().filter(|address| !cluster.addresses.contains(address)) {
+            for kept_address in addresses.iter().filter(|address| !cluster_config.addresses.contains(address))
+            {
                 eprintln!(
                     "note: the file keeps the address {kept_address}, which --config does not know; --address replaces all"
                 );
             }
-            let added_addresses: Vec<_> =
-                cluster.addresses.iter().filter(|address| !addresses.contains(address)).cloned().collect();
+            let added_addresses: Vec<_> = cluster_config
+                .addresses
+                .iter()
+                .filter(|address| !addresses.contains(address))
+                .cloned()
+                .collect();
             addresses.extend(added_addresses);
         }
         let mut file = ClientFile::new(addresses, credentials.clone());
-        file.lineage = cluster.lineage;
+        file.lineage = cluster_config.lineage;
         file.write(&path)?;
         Ok((path, ReplacedCertificate { id: previous_sender.and_then(|holder| holder.certificate), expires }))
     }
@@ -167,7 +172,7 @@ impl IssueOptions {
     /// Replaces the certificate and the key of a node. Returns the path of the key, and the previous certificate.
     fn write_for_node(
         &self,
-        cluster: &Cluster,
+        cluster_config: &ClusterConfig,
         credentials: &Credentials,
     ) -> Result<(PathBuf, ReplacedCertificate), Failure> {
         let is_renewal = |node: &&NodeFile| {
@@ -175,7 +180,7 @@ impl IssueOptions {
                 && self.out.is_none()
                 && self.addresses.is_empty()
         };
-        let Some(node) = cluster.node.as_ref().filter(is_renewal) else {
+        let Some(node) = cluster_config.node_file.as_ref().filter(is_renewal) else {
             return Err(Failure(format!(
                 "a node gets its certificate with `join`, or with `certs`; to renew that of {}, pass its file as --config, \
                  without --out and --address",
@@ -209,7 +214,7 @@ fn is_standard_output(path: &Path) -> bool {
 }
 
 /// Asks the cluster, with the new certificate, what that may do.
-async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String {
+async fn describe_access(cluster_config: &ClusterConfig, credentials: &Credentials) -> String {
     let unrestricted_text = match credentials.identity().caller {
         Caller::Client => "full access to all data, until `access restrict` narrows it",
         Caller::Operator => "full access, including the members, the policy and backups",
@@ -218,7 +223,7 @@ async fn describe_access(cluster: &Cluster, credentials: &Credentials) -> String
     let unconfirmed_text = format!(
         "unconfirmed, because no node of 0.1.4 or later has answered; unless `access list` says otherwise, {unrestricted_text}"
     );
-    let Ok(client) = cluster.open(credentials, TIMEOUT) else { return unconfirmed_text };
+    let Ok(client) = cluster_config.open_client(credentials, TIMEOUT) else { return unconfirmed_text };
     let grants = client.own_grants().await;
     client.close();
     match grants {

@@ -159,7 +159,7 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
         | Action::Unrestrict { connection, .. }
         | Action::Revoke { connection, .. }
         | Action::Reinstate { connection, .. }
-        | Action::List { connection, .. } => connection.as_operator().client()?,
+        | Action::List { connection, .. } => connection.for_administration().client()?,
     };
     match action {
         Action::Restrict { name, grants, .. } => {
@@ -201,7 +201,7 @@ pub async fn access(Options { action }: &Options) -> Result<(), Failure> {
 }
 
 async fn show(connection: &ConnectionOptions, is_json: bool) -> Result<(), Failure> {
-    let Sender { principal, certificate, .. } = connection.cluster()?.credentials.sender();
+    let Sender { principal, certificate, .. } = connection.read_cluster_config()?.credentials.sender();
     let client = connection.client()?;
     let grants = client.own_grants().await?;
     client.close();

@@ -7,7 +7,7 @@ use rivven_cluster::partition::metadata::{
 use rivven_cluster::quic::{Client, Ordered};
 
 use crate::confirm::confirm_by_name;
-use crate::connection::{ConnectionOptions, id, ids};
+use crate::connection::{ConnectionOptions, format_ids, to_node_id};
 use crate::output::Failure;
 use crate::plural::counted;
 
@@ -40,7 +40,7 @@ struct PlannedElection {
 }
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
-    let (client, manager) = options.connection.as_operator().open_partition_manager().await?;
+    let (client, manager) = options.connection.for_administration().open_partition_manager().await?;
     let elections = manager.with_metadata(|metadata| plan_elections(metadata, options))?;
     if elections.is_empty() {
         client.close();
@@ -60,7 +60,7 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
     let name = &options.name;
     let (topic_id, topic_record) =
         metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
-    let requested_leader = options.node.map(id).transpose()?;
+    let requested_leader = options.node.map(to_node_id).transpose()?;
     let mut elections = Vec::new();
     for (number, partition) in (0..).zip(&topic_record.partitions) {
         let is_named = options.partitions.contains(&number);
@@ -72,7 +72,7 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
             continue;
         }
         let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
-            println!("partition {number}: none of the replicas {} can lead", ids(&partition.replicas));
+            println!("partition {number}: none of the replicas {} can lead", format_ids(&partition.replicas));
             continue;
         };
         let other_replicas: Vec<NodeId> =
@@ -81,11 +81,14 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
         match (&partition.eligible[..], &other_replicas[..]) {
             ([], []) => println!("  LOST: records that other nodes had and the new leader lacks"),
             ([], other_replicas) => {
-                println!("  LOST: records that {} may have and the new leader lacks", ids(other_replicas))
+                println!(
+                    "  LOST: records that {} may have and the new leader lacks",
+                    format_ids(other_replicas)
+                )
             }
             (eligible, _) => println!(
                 "  LOST: records that the new leader lacks: start a node that has them instead, if you can ({})",
-                ids(eligible)
+                format_ids(eligible)
             ),
         }
         elections.push(PlannedElection {

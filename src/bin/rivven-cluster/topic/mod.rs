@@ -196,7 +196,7 @@ async fn delete(
     name: &str,
     confirmation: &Confirmation,
 ) -> Result<(), Failure> {
-    if confirmation.is_needed() {
+    if confirmation.will_ask() {
         let all_offsets = offsets::fetch_offsets(manager.clone(), name.to_owned()).await?;
         // A partition that has not answered has no offsets.
         let record_count: u64 =

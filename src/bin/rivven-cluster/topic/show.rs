@@ -8,7 +8,7 @@ use rivven_cluster::quic::PartitionManager;
 use serde::Serialize;
 
 use super::offsets::{PartitionOffsets, fetch_offsets};
-use crate::connection::ids;
+use crate::connection::format_ids;
 use crate::output::{Failure, print_json};
 use crate::plural::counted;
 
@@ -133,8 +133,8 @@ fn print_description(metadata: &Metadata, description: &Description) {
         println!(
             "{number:>9}  {:>6}  {:<16} {:<16} {:>5} {:>10} {:>10} {:>8}  {}{}",
             partition.leader.map_or("none".to_owned(), |leader| leader.to_string()),
-            ids(&partition.replicas),
-            ids(&partition.in_sync),
+            format_ids(&partition.replicas),
+            format_ids(&partition.in_sync),
             partition.leader_epoch,
             offset_cell(|offsets| offsets.start.value()),
             offset_cell(|offsets| offsets.high_watermark.value()),
@@ -149,13 +149,13 @@ fn print_description(metadata: &Metadata, description: &Description) {
 fn exceptions(partition: &Partition) -> String {
     let mut exceptions = String::new();
     if let Some(reassignment) = &partition.reassignment {
-        exceptions += &format!("; moves to {}", ids(&reassignment.target));
+        exceptions += &format!("; moves to {}", format_ids(&reassignment.target));
     }
     if !partition.eligible.is_empty() {
-        exceptions += &format!("; eligible: {}", ids(&partition.eligible));
+        exceptions += &format!("; eligible: {}", format_ids(&partition.eligible));
     }
     if !partition.doubted.is_empty() {
-        exceptions += &format!("; may lack acknowledged records: {}", ids(&partition.doubted));
+        exceptions += &format!("; may lack acknowledged records: {}", format_ids(&partition.doubted));
     }
     if partition.is_recovering {
         exceptions += "; may have lost acknowledged records";

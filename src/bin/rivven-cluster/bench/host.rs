@@ -7,7 +7,7 @@ use std::{fs, io, thread};
 
 use hdrhistogram::Histogram;
 
-use super::report::Disk;
+use super::report::DiskLatency;
 use crate::output::Failure;
 
 /// Number of concurrent writers, which is the number of nodes.
@@ -15,7 +15,7 @@ const WRITER_COUNT: u32 = 3;
 /// Size of one write in bytes.
 const BLOCK_BYTES: usize = 4096;
 /// Size in bytes of the part of each file that is overwritten.
-const SPAN_BYTES: u64 = 16 * 1024 * 1024;
+const FILE_BYTES: u64 = 16 * 1024 * 1024;
 /// The kernel counts CPU time in hundredths of a second, on all Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// Positions of `utime` and `stime` among the fields that follow the program name in `/proc/PID/stat`.
@@ -44,7 +44,7 @@ fn read_cpu_seconds(path: &str) -> Result<f64, Failure> {
 }
 
 /// Measures the disk under `directory`.
-pub fn measure_disk(directory: &Path, duration: Duration) -> Result<Disk, Failure> {
+pub fn measure_disk(directory: &Path, duration: Duration) -> Result<DiskLatency, Failure> {
     let writers: Vec<_> = (0..WRITER_COUNT)
         .map(|writer_index| {
             let path = directory.join(format!("probe-{writer_index}"));
@@ -57,14 +57,17 @@ pub fn measure_disk(directory: &Path, duration: Duration) -> Result<Disk, Failur
             writer.join().map_err(|_| Failure("a thread that measures the disk panicked".to_owned()))??;
         all_latencies.add(latencies)?;
     }
-    Ok(Disk { p50_us: all_latencies.value_at_quantile(0.5), p99_us: all_latencies.value_at_quantile(0.99) })
+    Ok(DiskLatency {
+        p50_us: all_latencies.value_at_quantile(0.5),
+        p99_us: all_latencies.value_at_quantile(0.99),
+    })
 }
 
 fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, Failure> {
     let file = fs::File::options().write(true).create(true).truncate(true).open(path)?;
     let block = [0x5a; BLOCK_BYTES];
     let block_bytes = u64::try_from(BLOCK_BYTES)?;
-    for offset in (0..SPAN_BYTES).step_by(BLOCK_BYTES) {
+    for offset in (0..FILE_BYTES).step_by(BLOCK_BYTES) {
         file.write_all_at(&block, offset)?;
     }
     file.sync_all()?;
@@ -75,7 +78,7 @@ fn overwrite_blocks(path: &Path, duration: Duration) -> Result<Histogram<u64>, F
         let write_began_at = Instant::now();
         write_and_sync(&file, offset, &block)?;
         latencies.record(u64::try_from(write_began_at.elapsed().as_micros())?)?;
-        offset = (offset + block_bytes) % SPAN_BYTES;
+        offset = (offset + block_bytes) % FILE_BYTES;
     }
     fs::remove_file(path)?;
     Ok(latencies)
