@@ -42,10 +42,10 @@ pub(super) struct Process<M> {
     /// Time until which it works or is paused.
     pub(super) busy_until: Instant,
     /// Distinguishes it from the earlier processes of its host.
-    incarnation: u64,
+    process_id: u64,
     queue: Queue<Work>,
     /// IDs of the requests that the node has yet to reply to.
-    pub(super) pending: BTreeSet<RequestId>,
+    pub(super) pending_requests: BTreeSet<RequestId>,
 }
 
 /// The clock and the processes of a world.
@@ -94,7 +94,10 @@ pub(super) trait Driver {
                 continue;
             }
             if let NodeOutput::Reply { id, .. } = &output {
-                assert!(processes.process_mut(host).pending.remove(id), "a request has only one reply");
+                assert!(
+                    processes.process_mut(host).pending_requests.remove(id),
+                    "a request has only one reply"
+                );
             }
             self.handle_output(host, output);
         }
@@ -102,10 +105,10 @@ pub(super) trait Driver {
 
     /// Lets a process do the work that is due.
     fn run_turn(&mut self, host: Self::Host) {
-        let incarnation = self.processes().process_mut(host).incarnation;
+        let process_id = self.processes().process_mut(host).process_id;
         let mut input_count = 0;
         while input_count < INPUTS_PER_TURN
-            && let Some(work) = self.processes().take_due(host)
+            && let Some(work) = self.processes().take_due_work(host)
         {
             let input = match work {
                 Work::Input(input) => input,
@@ -113,7 +116,7 @@ pub(super) trait Driver {
                 Work::Job(job) => self.run_job(host, job),
             };
             // A world may let time pass during a job, so the process may have ended or restarted.
-            if self.processes().running.get(&host).is_none_or(|process| process.incarnation != incarnation) {
+            if self.processes().running.get(&host).is_none_or(|process| process.process_id != process_id) {
                 return;
             }
             self.processes().handle(host, input);
@@ -127,16 +130,16 @@ pub(super) trait Driver {
 
     /// Lets time pass until a condition holds. Returns whether it did so in time.
     fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut(&mut Self) -> bool) -> bool {
-        let end = self.processes().now + timeout;
+        let deadline = self.processes().now + timeout;
         while !condition(self) {
             let processes = self.processes();
             if let Some((turn_at, host)) = processes.next_turn()
-                && turn_at <= end
+                && turn_at <= deadline
             {
                 processes.now = processes.now.max(turn_at);
                 self.run_turn(host);
             } else {
-                processes.now = processes.now.max(end);
+                processes.now = processes.now.max(deadline);
                 return false;
             }
         }
@@ -173,9 +176,9 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         let process = Process {
             machine,
             busy_until: self.now,
-            incarnation: self.start_count,
+            process_id: self.start_count,
             queue: Queue::default(),
-            pending: BTreeSet::new(),
+            pending_requests: BTreeSet::new(),
         };
         self.running.insert(host, process);
     }
@@ -212,7 +215,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     ) -> NodeInput {
         self.last_request_id = self.last_request_id.next();
         if let Some(process) = self.running.get_mut(&host) {
-            process.pending.insert(self.last_request_id);
+            process.pending_requests.insert(self.last_request_id);
         }
         NodeInput::request(self.last_request_id, from, request.into())
     }
@@ -231,7 +234,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         }
     }
 
-    fn take_due(&mut self, host: H) -> Option<Work> {
+    fn take_due_work(&mut self, host: H) -> Option<Work> {
         let now = self.now.as_nanos();
         let queue = &mut self.process_mut(host).queue;
         let is_due = queue.next_at().is_some_and(|due_at| due_at <= now);

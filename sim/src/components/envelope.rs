@@ -57,7 +57,7 @@ impl ExportResult {
 }
 
 /// Returns the request that asks a node whether it has seen this name or certificate.
-pub(super) fn has_seen(subject: &Revocation) -> Request {
+pub(super) fn has_seen_request(subject: &Revocation) -> Request {
     request(ACCESS, &(HAS_SEEN, subject))
 }
 

@@ -18,7 +18,7 @@ const PROCESS_COUNT: u64 = 6;
 /// Length of a segment in the few runs in which the store must divide its work into steps, in bytes.
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
-const SCRUB_PASSES: usize = 5;
+const SCRUB_PASS_COUNT: usize = 5;
 
 type Store = SegmentStorage<SimFolder>;
 
@@ -29,7 +29,7 @@ enum Repairs {
     RandomHalf,
 }
 
-struct Node<'a> {
+struct Host<'a> {
     run: &'a mut Run,
     disk: SimFolder,
     faults: Faults,
@@ -44,43 +44,43 @@ pub(super) fn simulate(run: &mut Run) {
     let segment_bytes =
         if run.rng.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
     let faults = Faults { enabled_kinds, lacks_seals, ..Faults::default() };
-    let mut node = Node { run, disk: SimFolder::default(), faults, segment_bytes };
-    node.write_initial_history().expect("the disk is intact");
+    let mut host = Host { run, disk: SimFolder::default(), faults, segment_bytes };
+    host.write_initial_history().expect("the disk is intact");
     if segment_bytes == SEGMENT_BYTES {
-        crashes::check_double_crashes(node.run, &node.disk);
+        crashes::check_double_crashes(host.run, &host.disk);
     }
     for process_number in 1..=PROCESS_COUNT {
-        let Some(mut store) = node.start_process() else {
-            return offline::check_quarantine(node.run, &node.disk, &node.faults);
+        let Some(mut store) = host.start_process() else {
+            return offline::check_quarantine(host.run, &host.disk, &host.faults);
         };
         let result = if process_number < PROCESS_COUNT {
-            node.run_operations(&mut store)
+            host.run_operations(&mut store)
         } else {
-            node.damage_and_back_up(&mut store)
+            host.damage_and_back_up(&mut store)
         };
-        node.run.print_event(format_args!("the process ends with {result:?}"));
+        host.run.print_event(format_args!("the process ends with {result:?}"));
         if let Err(error) = result
-            && !node.disk.has_run_out_of_space()
+            && !host.disk.has_run_out_of_space()
         {
-            node.faults.assert_explains(&error, Severity::FailsAnything);
+            host.faults.assert_explains(&error, Severity::FailsAnything);
         }
-        let cut = *pick(&mut node.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
-        node.disk.cut(cut, &mut node.run.rng);
-        if node.run.rng.chance(1, 3) && node.disk.content("checkpoint").is_some() {
-            node.run.print_event(format_args!("the checkpoint is lost"));
-            layout::remove(&node.disk, "checkpoint");
+        let crash_mode = *pick(&mut host.run.rng, &[Cut::Killed, Cut::Torn, Cut::Lost]);
+        host.disk.cut(crash_mode, &mut host.run.rng);
+        if host.run.rng.chance(1, 3) && host.disk.content("checkpoint").is_some() {
+            host.run.print_event(format_args!("the checkpoint is lost"));
+            layout::remove(&host.disk, "checkpoint");
         }
     }
 }
 
-impl Node<'_> {
-    fn resume<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
+impl Host<'_> {
+    fn open_store<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
         let salt = self.run.rng.below(u64::MAX);
         SegmentStorage::resume_sized(folder, &owner(), salt, self.segment_bytes, |_| {})
     }
 
     fn write_initial_history(&mut self) -> Result<(), StorageError> {
-        let mut store = self.resume(self.disk.attach())?;
+        let mut store = self.open_store(self.disk.attach())?;
         let step_count = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
         for _ in 0..step_count {
             self.run.history.perform_next_step(&mut store)?;
@@ -115,14 +115,18 @@ impl Node<'_> {
         self.disk.limit_free_space(None);
         self.disk.clear_out_of_space();
         let verifies_at_start = !layout::names_with_prefix(&self.disk, "verify-").is_empty();
-        let is_readable = self.resume(ReadOnly(self.disk.attach())).is_ok();
-        let open_result = self.resume(self.disk.attach());
-        assert_eq!(open_result.is_ok(), is_readable, "a node and a read-only tool disagree about a store");
-        let severity = if verifies_at_start { Severity::FailsReads } else { Severity::FailsStart };
+        let opens_read_only = self.open_store(ReadOnly(self.disk.attach())).is_ok();
+        let open_result = self.open_store(self.disk.attach());
+        assert_eq!(
+            open_result.is_ok(),
+            opens_read_only,
+            "a node and a read-only tool disagree about a store"
+        );
+        let severity_min = if verifies_at_start { Severity::FailsReads } else { Severity::FailsStart };
         let mut store = match open_result {
             Ok(store) => store,
             Err(error) => {
-                self.faults.assert_explains(&error, severity);
+                self.faults.assert_explains(&error, severity_min);
                 return None;
             }
         };
@@ -137,7 +141,7 @@ impl Node<'_> {
 
     /// Performs drawn operations. A crash can interrupt the last one.
     fn run_operations(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let newest_content = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        let newest_content = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
         if layout::record_ranges(&newest_content).is_empty() && self.run.rng.chance(1, 2) {
             self.run.print_event(format_args!(
                 "a batch is too large for the empty segment that a crash has left"
@@ -150,13 +154,13 @@ impl Node<'_> {
             match self.run.rng.below(40) {
                 0..5 => self.inject_damage(store)?,
                 5..17 => {
-                    self.scrub(store, Repairs::RandomHalf)?;
+                    self.run_scrub_step(store, Repairs::RandomHalf)?;
                 }
                 17..20 => self.read_records(store),
-                20 | 21 => self.offer_any_batch(store)?,
+                20 | 21 => self.offer_random_repair(store)?,
                 22 | 23 => offline::run_random_tool(self.run, &self.disk, &self.faults),
                 24 => self.fill_disk(),
-                25 => self.heal(store)?,
+                25 => self.repair_all(store)?,
                 26 => self.scrub_unreadable_disk(store),
                 27 if self.run.rng.chance(1, 4) => store.verify_at_next_start(),
                 // Roll 27 ends up here if its guard has failed.
@@ -171,10 +175,10 @@ impl Node<'_> {
                 return Ok(());
             }
         }
-        if self.run.rng.chance(1, 2) { self.heal(store) } else { Ok(()) }
+        if self.run.rng.chance(1, 2) { self.repair_all(store) } else { Ok(()) }
     }
 
-    fn newest_segment(&self) -> String {
+    fn newest_segment_name(&self) -> String {
         layout::segment_names(&self.disk).pop().expect("a log has a segment")
     }
 
@@ -185,19 +189,19 @@ impl Node<'_> {
     }
 
     fn inject_damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let content_before = self.disk.content(&self.newest_segment()).unwrap_or_default();
+        let content_before = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
         // Damage to the last write looks like a torn write, so an empty write follows those that may be damaged.
         store.write(&WriteBatch::default())?;
         self.disk.settle();
-        let name = self.newest_segment();
-        let content_after = self.disk.content(&name).unwrap_or_default();
+        let segment_name = self.newest_segment_name();
+        let content_after = self.disk.content(&segment_name).unwrap_or_default();
         let unchanged_bytes = content_before
             .iter()
             .zip(&content_after)
             .take_while(|(byte_before, byte_after)| byte_before == byte_after)
             .count();
         let last_write_offset = unchanged_bytes - unchanged_bytes % layout::RECORD_ALIGNMENT;
-        self.faults.inject(self.run, &self.disk, &name, last_write_offset);
+        self.faults.inject(self.run, &self.disk, &segment_name, last_write_offset);
         Ok(())
     }
 
@@ -210,7 +214,7 @@ impl Node<'_> {
     }
 
     /// Offers the store a repair with a batch that may be intact, deleted or replaced, as a late reply of another replica does.
-    fn offer_any_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
+    fn offer_random_repair(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let appended_batches = &self.run.history.appended_batches;
         let chosen = appended_batches.iter().nth(below(&mut self.run.rng, appended_batches.len().max(1)));
         let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
@@ -225,7 +229,7 @@ impl Node<'_> {
     /// Scrubs until the current pass ends, and repairs all that it finds.
     fn finish_scrub_pass(&mut self, store: &mut Store) -> Result<(), StorageError> {
         loop {
-            let ends_pass = self.scrub(store, Repairs::All)?;
+            let ends_pass = self.run_scrub_step(store, Repairs::All)?;
             if ends_pass {
                 return Ok(());
             }
@@ -233,7 +237,7 @@ impl Node<'_> {
     }
 
     /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
-    fn scrub(&mut self, store: &mut Store, repairs: Repairs) -> Result<bool, StorageError> {
+    fn run_scrub_step(&mut self, store: &mut Store, repairs: Repairs) -> Result<bool, StorageError> {
         let UpkeepResult::Scrubbed(report) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
@@ -255,9 +259,9 @@ impl Node<'_> {
                 self.faults.worst_severity >= Severity::FailsStart,
                 "the scrub rejects an intact snapshot"
             );
-            let life = &mut self.run.history.model;
-            life.take_saved();
-            store.save(life.durable.snapshot.as_ref().expect("the node is a member"))?;
+            let model = &mut self.run.history.model;
+            model.take_saved();
+            store.save(model.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if report.wants_snapshot {
             self.make_durable();
@@ -288,13 +292,13 @@ impl Node<'_> {
     }
 
     /// Repairs everything, after which the earlier damage explains no error.
-    fn heal(&mut self, store: &mut Store) -> Result<(), StorageError> {
+    fn repair_all(&mut self, store: &mut Store) -> Result<(), StorageError> {
         if self.faults.worst_severity == Severity::Harmless {
             return Ok(());
         }
         self.run.print_event(format_args!("all damage is repaired"));
         self.disk.limit_free_space(None);
-        for _ in 0..SCRUB_PASSES {
+        for _ in 0..SCRUB_PASS_COUNT {
             self.finish_scrub_pass(store)?;
             // Compact until no work remains.
             while store.tidy()? {}

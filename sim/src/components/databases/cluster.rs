@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::Stored;
 use rivven_cluster::wire::codec;
 
-use super::database::UNREADABLE;
+use super::database::UNREADABLE_ERROR;
 use super::disk::Disk;
 use super::host::Host;
 use super::marks::Mark;
@@ -30,13 +30,13 @@ use crate::kit::runtime::choice::{below, pick};
 use crate::kit::runtime::panics::caught;
 
 /// Seconds after the last fault within which all nodes must serve a new write.
-const HEALING_SECONDS: u64 = 200;
+const CONVERGENCE_TIMEOUT_SECONDS: u64 = 200;
 const NETWORK_DELAY_MILLIS: u64 = 10;
 const STORE_TASK_MILLIS: u64 = 2;
 /// Duration of a job that stalls.
 const STALL_MILLIS: u64 = 35_000;
 /// ID of a node that is no member.
-const STRANGER_ID: u64 = 9;
+const NON_MEMBER_ID: u64 = 9;
 
 pub(super) struct Cluster {
     pub(super) rng: Stream,
@@ -44,7 +44,7 @@ pub(super) struct Cluster {
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, Stored>,
     /// Percentage of the messages of transfers that meet a fault.
-    pub(super) fault_percent: u64,
+    pub(super) transfer_fault_percent: u64,
     /// The step that the world takes in the middle of a slow read. `None` if all jobs are fast.
     pub(super) step_during_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
@@ -65,7 +65,7 @@ impl Cluster {
             marks: MarkCounts::default(),
             hosts: SortedMap::new(),
             processes: Processes::new(),
-            fault_percent: 0,
+            transfer_fault_percent: 0,
             step_during_read: None,
             slow_reader: None,
             stale_disk: Disk::default(),
@@ -82,33 +82,34 @@ impl Cluster {
         let command_count = 40;
         let bytes_max = 1000;
         self.propose_commands(command_count, bytes_max);
-        self.run_for_millis(3000);
+        self.run_up_to_millis(3000);
         self.heal();
     }
 
     /// Ends all faults, and waits until all nodes serve a new write.
     pub(super) fn heal(&mut self) {
         self.print_event(format_args!("all faults end"));
-        self.fault_percent = 0;
+        self.transfer_fault_percent = 0;
         self.step_during_read = None;
-        let mut last_index = LogIndex::default();
+        let mut last_old_index = LogIndex::default();
         for host in self.hosts.values_mut() {
             host.is_isolated = false;
             let mut disk = host.disk.state();
-            disk.capacity = None;
+            disk.capacity_bytes = None;
             disk.changes_until_crash = None;
             disk.install_changes_until_crash = None;
             disk.is_unreadable = false;
-            last_index = last_index.max(disk.committed.rows.summary().index);
+            last_old_index = last_old_index.max(disk.committed.rows.summary().index);
         }
         // All hosts share one history.
         let history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
-        for _ in 0..HEALING_SECONDS {
+        for _ in 0..CONVERGENCE_TIMEOUT_SECONDS {
             for id in three_node_ids() {
                 self.start(id);
-                self.query(id);
+                self.send_query(id);
             }
-            let first_new_index = lock(&history).range(last_index.next()..).next().map(|(index, _)| *index);
+            let first_new_index =
+                lock(&history).range(last_old_index.next()..).next().map(|(index, _)| *index);
             match first_new_index {
                 Some(index) if self.served_indexes.values().all(|served_index| *served_index >= index) => {
                     return;
@@ -145,7 +146,7 @@ impl Cluster {
             Ok(node) => node,
             Err(error) => {
                 assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
-                host.disk.state().capacity = None;
+                host.disk.state().capacity_bytes = None;
                 return self.crash(id);
             }
         };
@@ -179,7 +180,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn query(&mut self, id: NodeId) {
+    pub(super) fn send_query(&mut self, id: NodeId) {
         let delay_millis = 0;
         self.send_request(id, delay_millis, Request::QueryStale { query: "chain".into() });
     }
@@ -194,7 +195,7 @@ impl Cluster {
     }
 
     /// Lets time pass. It may stop early while a node installs a copy, so that the next fault hits the installation.
-    pub(super) fn run_for_millis(&mut self, millis: u64) {
+    pub(super) fn run_up_to_millis(&mut self, millis: u64) {
         self.run_until(Duration::from_millis(millis), |cluster| {
             for host in cluster.hosts.values() {
                 let has_read_spool = core::mem::take(&mut host.disk.state().has_read_spool);
@@ -207,7 +208,7 @@ impl Cluster {
     }
 
     /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
-    fn run_slowly(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
+    fn run_job_with_slow_read(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
         let step_count = self.rng.between(1, 10);
         self.step_during_read = None;
@@ -242,8 +243,8 @@ impl Cluster {
             assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
             return;
         };
-        let is_partitioned = self.hosts[&from].is_isolated || self.hosts[&to].is_isolated;
-        if is_partitioned || !self.processes.running.contains_key(&to) {
+        let is_cut_off = self.hosts[&from].is_isolated || self.hosts[&to].is_isolated;
+        if is_cut_off || !self.processes.running.contains_key(&to) {
             return self.schedule(from, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::unreachable(to)));
         }
         // A parcel without a position belongs to the transfer of a database, not to a Raft snapshot.
@@ -254,11 +255,11 @@ impl Cluster {
             earlier_payloads.push(bytes.clone());
             // A replay uses one of the last 4 or the last 200 payloads of this kind.
             let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
-            if self.rng.chance(self.fault_percent, 100) {
+            if self.rng.chance(self.transfer_fault_percent, 100) {
                 match self.rng.below(8) {
                     // The message is lost.
                     0 => return,
-                    1 => from = NodeId::new(STRANGER_ID).expect("it is not zero"),
+                    1 => from = NodeId::new(NON_MEMBER_ID).expect("it is not zero"),
                     2 => bytes.truncate(below(&mut self.rng, bytes.len() + 1)),
                     3 => {
                         let delay_millis = self.rng.between(10, 30);
@@ -304,7 +305,10 @@ impl Cluster {
             }
             Event::DatabaseUnreadable { reason, .. } => {
                 let has_failed = self.hosts[&id].disk.state().has_failed;
-                assert!(has_failed || reason == UNREADABLE, "node {id} cannot read its database: {reason}");
+                assert!(
+                    has_failed || reason == UNREADABLE_ERROR,
+                    "node {id} cannot read its database: {reason}"
+                );
             }
             Event::Diverged(difference) => panic!("node {id} reports: {difference}"),
             Event::StateFetched { .. } => self.marks.add(Mark::Fetched, 1),
@@ -341,7 +345,7 @@ impl Driver for Cluster {
     }
 
     fn run_task(&mut self, id: NodeId, task: StoreTask) -> NodeInput {
-        task.run(&mut self.host_mut(id).log)
+        task.run(&mut self.host_mut(id).raft_log)
     }
 
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
@@ -356,6 +360,6 @@ impl Driver for Cluster {
             return background_job.failed().into();
         }
         let is_slow = self.rng.chance(1, 30);
-        if is_slow && !may_hold_lock { self.run_slowly(id, job, step) } else { job.run() }
+        if is_slow && !may_hold_lock { self.run_job_with_slow_read(id, job, step) } else { job.run() }
     }
 }

@@ -17,16 +17,16 @@ use super::disk::{Disk, Tables};
 use super::rows;
 
 /// The error of a read while the disk is unreadable.
-pub(super) const UNREADABLE: &str = "a page is unreadable";
+pub(super) const UNREADABLE_ERROR: &str = "a page is unreadable";
 
 /// The hash chain after each change, as the first node has computed it.
-pub(super) type History = Arc<Mutex<SortedMap<LogIndex, u64>>>;
+pub(super) type ChainHistory = Arc<Mutex<SortedMap<LogIndex, u64>>>;
 
-pub(super) struct Table {
+pub(super) struct RowDatabase {
     pub(super) disk: Disk,
     /// The tables with the changes that are not committed yet.
     pub(super) transaction: Tables,
-    pub(super) history: History,
+    pub(super) history: ChainHistory,
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
     /// Unused bytes that the file of the database has once a command was applied.
@@ -35,9 +35,9 @@ pub(super) struct Table {
     pub(super) open_views: Arc<()>,
 }
 
-impl Table {
+impl RowDatabase {
     /// Compares the hash chain with that of other nodes at the same index. Returns the encoded chain, which is a command's answer.
-    fn check_history(&self) -> Bytes {
+    fn check_chain(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
         let recorded_chain = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
         assert_eq!(summary.chain, recorded_chain, "the histories differ at index {}", summary.index);
@@ -45,7 +45,7 @@ impl Table {
     }
 }
 
-impl Database for Table {
+impl Database for RowDatabase {
     fn rules(&self) -> Rules {
         rows::rules(self.version_max)
     }
@@ -64,17 +64,17 @@ impl Database for Table {
         );
         self.transaction.rows.apply_command(context, command);
         self.transaction.padding_bytes = self.padding_bytes;
-        Ok(self.check_history())
+        Ok(self.check_chain())
     }
 
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
         assert!(self.transaction.rows.summary().version < context.version, "the rows are raised twice");
-        self.transaction.rows.update(|summary| summary.version = context.version);
+        self.transaction.rows.update_summary(|summary| summary.version = context.version);
         Ok(())
     }
 
     fn recovered(&mut self, _context: &Context) -> DatabaseResult<()> {
-        self.transaction.rows.update(|summary| summary.recoveries += 1);
+        self.transaction.rows.update_summary(|summary| summary.recoveries += 1);
         Ok(())
     }
 
@@ -84,7 +84,7 @@ impl Database for Table {
 
     fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
         self.transaction.rows.fire_timer(context);
-        self.check_history();
+        self.check_chain();
         Ok(())
     }
 
@@ -105,7 +105,7 @@ impl Database for Table {
         assert_eq!(Arc::strong_count(&self.open_views), 1, "a file is installed while a view is open");
         let mut disk = self.disk.state();
         disk.count_change(0)?;
-        if disk.ignores_files {
+        if disk.ignores_installs {
             return Ok(());
         }
         let file = disk.files.remove(file.name()).ok_or("the file is missing")?;
@@ -119,18 +119,20 @@ impl Database for Table {
         Ok(())
     }
 
-    fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
-        for (number, record) in journal {
+    fn commit(&mut self, journal: &[JournalChange], must_sync: bool) -> DatabaseResult<()> {
+        for (record_number, record) in journal {
             match record {
-                Some(record) => self.transaction.journal.insert(*number, Bytes::copy_from_slice(record)),
-                None => self.transaction.journal.remove(number),
+                Some(record) => {
+                    self.transaction.journal.insert(*record_number, Bytes::copy_from_slice(record))
+                }
+                None => self.transaction.journal.remove(record_number),
             };
         }
-        Ok(self.disk.state().commit(self.transaction.clone(), sync)?)
+        Ok(self.disk.state().commit(self.transaction.clone(), must_sync)?)
     }
 
     fn view(&self) -> DatabaseResult<Box<dyn View>> {
-        Ok(Box::new(TableView {
+        Ok(Box::new(RowView {
             tables: Arc::clone(&self.disk.state().committed),
             disk: self.disk.clone(),
             file: OnceLock::new(),
@@ -139,7 +141,7 @@ impl Database for Table {
     }
 }
 
-struct TableView {
+struct RowView {
     tables: Arc<Tables>,
     disk: Disk,
     /// The tables encoded as a file, on first use.
@@ -147,14 +149,14 @@ struct TableView {
     _open_view: Arc<()>,
 }
 
-impl TableView {
+impl RowView {
     /// Imitates the read of a page, which may be slow or fail.
     fn read_page(&self) -> DatabaseResult<()> {
         let on_read = self.disk.state().on_read.take();
         if let Some(run_other_threads) = on_read {
             run_other_threads();
         }
-        if self.disk.state().is_unreadable { Err(UNREADABLE.into()) } else { Ok(()) }
+        if self.disk.state().is_unreadable { Err(UNREADABLE_ERROR.into()) } else { Ok(()) }
     }
 
     fn file(&self) -> &[u8] {
@@ -166,12 +168,12 @@ impl TableView {
     }
 }
 
-impl View for TableView {
+impl View for RowView {
     /// Returns the hash chain if the rows are whole.
     fn query(&self, _context: &QueryContext, _query: &[u8]) -> DatabaseResult<Bytes> {
         self.read_page()?;
         let rows = &self.tables.rows;
-        Ok(codec::encode(&rows.is_whole().then_some(rows.summary().chain)).into())
+        Ok(codec::encode(&rows.matches_checksum().then_some(rows.summary().chain)).into())
     }
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
@@ -195,7 +197,12 @@ impl View for TableView {
         Ok(())
     }
 
-    fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
-        Ok(self.tables.journal.range(from..).next().map(|(number, record)| (*number, record.to_vec())))
+    fn journal(&self, record_number_min: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
+        Ok(self
+            .tables
+            .journal
+            .range(record_number_min..)
+            .next()
+            .map(|(record_number, record)| (*record_number, record.to_vec())))
     }
 }

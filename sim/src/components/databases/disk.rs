@@ -37,13 +37,13 @@ pub(super) struct File {
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct DiskState {
     pub(super) committed: Arc<Tables>,
     /// The tables that survive a power loss.
     synced: Arc<Tables>,
     pub(super) files: SortedMap<String, File>,
     /// Size of the disk in bytes. `None` if it is unlimited.
-    pub(super) capacity: Option<usize>,
+    pub(super) capacity_bytes: Option<usize>,
     /// Number of changes that succeed before the process crashes. `None` if no crash is planned.
     pub(super) changes_until_crash: Option<u64>,
     /// Like `changes_until_crash`, but counted from the first read of the spool.
@@ -56,18 +56,19 @@ pub(super) struct State {
     /// Whether the next write to a file is corrupted.
     pub(super) corrupts_next_write: bool,
     /// Whether the database stays as it is when it should install a file.
-    pub(super) ignores_files: bool,
+    pub(super) ignores_installs: bool,
     /// Runs in the middle of the next read of a view, in place of other threads.
     pub(super) on_read: Option<Box<dyn FnOnce() + Send>>,
 }
 
-impl State {
+impl DiskState {
     pub(super) fn used_bytes(&self) -> usize {
         self.committed.size_bytes() + self.files.values().map(|file| file.bytes.len()).sum::<usize>()
     }
 
     fn free_bytes(&self) -> usize {
-        self.capacity.map_or(usize::MAX, |capacity| capacity.saturating_sub(self.used_bytes()))
+        self.capacity_bytes
+            .map_or(usize::MAX, |capacity_bytes| capacity_bytes.saturating_sub(self.used_bytes()))
     }
 
     /// Replaces the tables durably, without counting a change.
@@ -76,10 +77,10 @@ impl State {
         self.synced = Arc::clone(&self.committed);
     }
 
-    pub(super) fn commit(&mut self, tables: Tables, sync: bool) -> io::Result<()> {
+    pub(super) fn commit(&mut self, tables: Tables, must_sync: bool) -> io::Result<()> {
         self.count_change(tables.size_bytes().saturating_sub(self.committed.size_bytes()))?;
         self.committed = Arc::new(tables);
-        if sync {
+        if must_sync {
             self.count_change(0)?;
             self.synced = Arc::clone(&self.committed);
         }
@@ -102,10 +103,10 @@ impl State {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Disk(Arc<Mutex<State>>);
+pub(super) struct Disk(Arc<Mutex<DiskState>>);
 
 impl Disk {
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, DiskState> {
         lock(&self.0)
     }
 
@@ -122,12 +123,12 @@ impl Disk {
                 file.bytes.truncate(file.synced_length);
             }
         }
-        Disk(Arc::new(Mutex::new(State {
+        Disk(Arc::new(Mutex::new(DiskState {
             committed: Arc::clone(if loses_power { &state.synced } else { &state.committed }),
             synced: Arc::clone(&state.synced),
             files,
-            capacity: state.capacity,
-            ..State::default()
+            capacity_bytes: state.capacity_bytes,
+            ..DiskState::default()
         })))
     }
 
@@ -137,7 +138,7 @@ impl Disk {
     }
 
     /// Counts a change, and returns the state in which to make it.
-    fn begin_change(&self, growth_bytes: usize) -> io::Result<MutexGuard<'_, State>> {
+    fn begin_change(&self, growth_bytes: usize) -> io::Result<MutexGuard<'_, DiskState>> {
         let mut state = self.state();
         state.count_change(growth_bytes)?;
         Ok(state)

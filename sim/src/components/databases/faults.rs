@@ -7,7 +7,7 @@ use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMac
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::Cluster;
-use super::database::History;
+use super::database::ChainHistory;
 use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
 use super::operator;
@@ -77,12 +77,12 @@ pub(super) fn run_step(cluster: &mut Cluster) {
     let provokes_transfer = fetching_node.is_none() && cluster.rng.chance(1, 3);
     let step = if provokes_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
     cluster.print_event(format_args!("{step:?} at node {id}"));
-    take_step(cluster, id, step);
+    apply_step(cluster, id, step);
     for id in three_node_ids() {
         cluster.start(id);
     }
     let millis = cluster.rng.below(2000);
-    cluster.run_for_millis(millis);
+    cluster.run_up_to_millis(millis);
     for id in three_node_ids() {
         if !cluster.processes.running.contains_key(&id) && cluster.rng.chance(1, 2) {
             rehearse_recovery(cluster, id);
@@ -90,7 +90,7 @@ pub(super) fn run_step(cluster: &mut Cluster) {
     }
 }
 
-fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
+fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
     let rng = &mut cluster.rng;
     let host = cluster.hosts.get_mut(&id).expect("one of the three");
     match step {
@@ -101,7 +101,7 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         }
         Step::Query => {
             for _ in 0..*pick(rng, &[1, 1, 2, 4, 4, 40]) {
-                cluster.query(id);
+                cluster.send_query(id);
             }
         }
         Step::Isolate => {
@@ -110,14 +110,14 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
                 let count = 16;
                 let bytes_max = 1500;
                 cluster.propose_commands(count, bytes_max);
-                cluster.run_for_millis(1200);
+                cluster.run_up_to_millis(1200);
             }
             cluster.host_mut(id).is_isolated = false;
         }
         Step::Repair => {
             for host in cluster.hosts.values() {
                 let mut disk = host.disk.state();
-                disk.capacity = None;
+                disk.capacity_bytes = None;
                 disk.is_unreadable = false;
             }
         }
@@ -127,14 +127,14 @@ fn take_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         }
         Step::CrashInInstall => host.disk.state().install_changes_until_crash = Some(rng.below(6)),
         Step::LimitSpace => {
-            let free_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
+            let free_bytes_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
             // Another user of the disk takes the reserved space, too.
             disk.files.remove("state.reserve");
-            disk.capacity = Some(disk.used_bytes() + below(rng, free_max));
+            disk.capacity_bytes = Some(disk.used_bytes() + below(rng, free_bytes_max));
             host.may_lack_state = true;
         }
-        Step::DisturbTransfers => cluster.fault_percent = *pick(rng, &[0, 10, 30]),
+        Step::DisturbTransfers => cluster.transfer_fault_percent = *pick(rng, &[0, 10, 30]),
         Step::FailReads => host.disk.state().is_unreadable = true,
         Step::DamageSpool => {
             let mut disk = host.disk.state();
@@ -165,7 +165,11 @@ fn damage_first_node(cluster: &mut Cluster) {
     let victim = three_node_ids()[0];
 
     cluster.crash(victim);
-    damage(cluster.hosts.get_mut(&victim).expect("one of the three"), &cluster.stale_disk, &mut cluster.rng);
+    damage_database(
+        cluster.hosts.get_mut(&victim).expect("one of the three"),
+        &cluster.stale_disk,
+        &mut cluster.rng,
+    );
     // The copy of a file carries a corrupt journal along.
     for host in cluster.hosts.values_mut() {
         if host.copy_method == CopyMethod::File {
@@ -186,7 +190,7 @@ fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
 }
 
 /// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
-fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
+fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
     let mut tables = host.disk.tables();
     let mut expected_error = None;
     match rng.below(8) {
@@ -223,7 +227,7 @@ fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
         }
     }
     host.may_lack_state = true;
-    host.disk.state().capacity = None;
+    host.disk.state().capacity_bytes = None;
     host.disk.state().replace_tables(tables.clone());
     assert_eq!(host.open_database().err(), expected_error);
     if expected_error.is_some() {
@@ -236,26 +240,26 @@ fn damage(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
 fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut foreign_host = host.clone();
     foreign_host.disk = Disk::default();
-    foreign_host.history = History::default();
-    let mut stored = foreign_host.open_database().expect("it is new");
-    assert!(stored.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
-    let snapshot = stored.stored().expect("it is on disk").snapshot();
+    foreign_host.history = ChainHistory::default();
+    let mut machine = foreign_host.open_database().expect("it is new");
+    assert!(machine.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
+    let snapshot = machine.stored().expect("it is on disk").snapshot();
     let restore_index = rng.between(1, 60);
     for index in 1..restore_index + 3 {
         if index == restore_index {
-            stored.restore(&snapshot).expect("it is its own");
+            machine.restore(&snapshot).expect("it is its own");
         }
         let feature_level = 1;
         let context = Context::new(LogIndex::new(index), feature_level);
         let command = random_command(rng, 100);
-        assert_eq!(stored.waits_for(&command), None);
+        assert_eq!(machine.waits_for(&command), None);
         let is_applied = if index > 1 && rng.chance(1, 8) {
-            stored.tamper(&context, &command)
+            machine.tamper(&context, &command)
         } else {
-            stored.try_apply(&context, &command).is_ok()
+            machine.try_apply(&context, &command).is_ok()
         };
         assert_eq!(is_applied, index < restore_index, "only a checked database applies commands");
     }
-    drop(stored);
+    drop(machine);
     foreign_host.disk.tables()
 }

@@ -11,9 +11,9 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::state_machine::{CopyMethod, DatabaseError, Stored};
 use rivven_cluster::time::Instant;
 
-use super::database::{History, Table};
+use super::database::{ChainHistory, RowDatabase};
 use super::disk::Disk;
-use super::rows::{InMemory, Rows};
+use super::rows::{InMemoryMachine, Rows};
 use crate::components::driver::{self, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
@@ -24,10 +24,10 @@ pub(super) const RESERVE_BYTES: usize = 16_000;
 pub(super) struct Host {
     pub(super) id: NodeId,
     /// The store of the Raft log.
-    pub(super) log: MemoryStorage,
+    pub(super) raft_log: MemoryStorage,
     /// The disk of the database.
     pub(super) disk: Disk,
-    pub(super) history: History,
+    pub(super) history: ChainHistory,
     /// The highest version that the installed binary supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
@@ -46,9 +46,9 @@ pub(super) struct Host {
 impl Host {
     /// Draws the hosts of a cluster.
     pub(super) fn random_hosts(rng: &mut Stream) -> [Host; 3] {
-        let history = History::default();
+        let history = ChainHistory::default();
         // The chance, in quarters, that a host copies its database as a file instead of row by row.
-        let file_copy_quarters = *pick(rng, &[0, 0, 0, 2, 4, 4]);
+        let file_copy_chance_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
         let padding_bytes = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
         let limits = Limits {
             retained_entries: 0,
@@ -57,11 +57,11 @@ impl Host {
             ..Limits::default()
         };
         three_node_ids().map(|id| {
-            let copies_file = rng.chance(file_copy_quarters, 4);
+            let copies_file = rng.chance(file_copy_chance_in_four, 4);
             let has_directory = copies_file || rng.chance(7, 8);
             Host {
                 id,
-                log: MemoryStorage::default(),
+                raft_log: MemoryStorage::default(),
                 disk: Disk::default(),
                 history: Arc::clone(&history),
                 version_max: 1,
@@ -81,18 +81,18 @@ impl Host {
     pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
         let mut history = lock(&self.history).clone();
         // The fork may apply other commands after its commit index.
-        history.split_off(&self.durable().hard_state.commit.next());
+        history.split_off(&self.recover_log().hard_state.commit.next());
         let disk = self.disk.after_crash(rng.chance(1, 2));
-        disk.state().capacity = None;
+        disk.state().capacity_bytes = None;
         Host { disk, history: Arc::new(Mutex::new(history)), ..self.clone() }
     }
 
-    pub(super) fn durable(&mut self) -> Durable {
-        self.log.recover().expect("memory does not fail")
+    pub(super) fn recover_log(&mut self) -> Durable {
+        self.raft_log.recover().expect("memory does not fail")
     }
 
     pub(super) fn write_log(&mut self, batch: &WriteBatch) {
-        self.log.write(batch).expect("memory does not fail");
+        self.raft_log.write(batch).expect("memory does not fail");
     }
 
     pub(super) fn owner(&self) -> Owner {
@@ -105,12 +105,12 @@ impl Host {
         config
     }
 
-    pub(super) fn in_memory(&self) -> InMemory {
-        InMemory { rows: Rows::default(), version_max: self.version_max }
+    pub(super) fn in_memory_machine(&self) -> InMemoryMachine {
+        InMemoryMachine { rows: Rows::default(), version_max: self.version_max }
     }
 
     pub(super) fn open_database(&self) -> Result<Stored, DatabaseError> {
-        let table = Table {
+        let database = RowDatabase {
             disk: self.disk.clone(),
             transaction: self.disk.tables(),
             history: Arc::clone(&self.history),
@@ -119,26 +119,34 @@ impl Host {
             padding_bytes: self.padding_bytes,
             open_views: Arc::default(),
         };
-        let stored =
-            Stored::open_with_import(table, self.in_memory(), |table, previous_machine, version| {
+        let stored = Stored::open_with_import(
+            database,
+            self.in_memory_machine(),
+            |database, in_memory_machine, version| {
                 assert_eq!(
-                    table.transaction.rows.summary().effective_version(),
+                    database.transaction.rows.summary().effective_version(),
                     version,
                     "an import lacks its schema"
                 );
-                table.transaction.rows.0.extend(previous_machine.rows.0.clone());
+                database.transaction.rows.0.extend(in_memory_machine.rows.0.clone());
                 Ok(())
-            })?
-            .journal_bytes(self.journal_bytes)
-            .transfer_rate(self.transfer_rate)
-            .reserve_bytes(to_u64(RESERVE_BYTES))
-            .query_timeout(Duration::from_secs(2));
+            },
+        )?
+        .journal_bytes(self.journal_bytes)
+        .transfer_rate(self.transfer_rate)
+        .reserve_bytes(to_u64(RESERVE_BYTES))
+        .query_timeout(Duration::from_secs(2));
         Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 
     pub(super) fn start_node(&mut self, rng: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {
-        let mut node =
-            Node::start(self.config(), Seed::new(rng.draw()), self.durable(), self.open_database()?, now)?;
+        let mut node = Node::start(
+            self.config(),
+            Seed::new(rng.draw()),
+            self.recover_log(),
+            self.open_database()?,
+            now,
+        )?;
         node.offload();
         Ok(node)
     }

@@ -28,7 +28,7 @@ use super::Outcome;
 use crate::kit::runtime::choice::pick;
 use crate::kit::runtime::panics::caught;
 
-const STEPS: usize = 60;
+const STEP_COUNT: usize = 60;
 
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
@@ -39,12 +39,12 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         let limit_bytes = NonZeroU16::new(*pick(&mut rng, &[1, 3000, 30_000])).expect("no limit is 0");
         knobs.push((knob, limit_bytes));
     }
-    let _knobs = Knobs::from_iter(knobs).enter();
+    let _knobs_guard = Knobs::from_iter(knobs).enter();
     let mut cluster = Cluster::new(rng, verbose);
     let result = caught(|| {
         cluster.bootstrap();
         cluster.step_during_read = Some(faults::run_step);
-        for _ in 0..STEPS {
+        for _ in 0..STEP_COUNT {
             faults::run_step(&mut cluster);
         }
         cluster.heal();

@@ -20,7 +20,7 @@ use rivven_cluster::state_machine::{CopyMethod, DatabaseError, QueryContext, Sta
 use rivven_cluster::time::{Instant, WallSeconds};
 use rivven_cluster::wire::codec;
 
-use super::database::History;
+use super::database::ChainHistory;
 use super::disk::{Disk, Tables};
 use super::host::Host;
 use super::marks::Mark;
@@ -39,12 +39,13 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     let tables = host.disk.tables();
     host.disk.state().replace_tables(tables);
     let mut survivor = host.fork(rng);
-    let durable = host.durable();
+    let durable_state = host.recover_log();
     let wall_clock = WallSeconds(*pick(rng, &[0, 1_000_000]));
-    survivor.write_log(&durable.survive_at(host.id, wall_clock).expect("it is a member").batch);
+    survivor.write_log(&durable_state.survive_at(host.id, wall_clock).expect("it is a member").batch);
     let mut interrupted_survivor = survivor.fork(rng);
-    let recovery_result = recover(&mut survivor, rng, marks);
-    if let Err(error) = verify_database(&durable, &mut host.open_database().expect("it has been open")) {
+    let recovery_result = complete_recovery(&mut survivor, rng, marks);
+    if let Err(error) = verify_database(&durable_state, &mut host.open_database().expect("it has been open"))
+    {
         assert!(host.may_lack_state, "a node has lost its last whole state: {error}");
         let is_refused = matches!(recovery_result, Err(StartError::Database(DatabaseError::Gap(_))));
         assert!(
@@ -60,7 +61,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     if let Err(error) = interrupted_survivor.start_node(rng, Instant::ORIGIN) {
         assert!(interrupted_survivor.disk.state().has_failed, "a survivor does not start: {error}");
     }
-    let repeated_result = recover(&mut interrupted_survivor.fork(rng), rng, marks);
+    let repeated_result = complete_recovery(&mut interrupted_survivor.fork(rng), rng, marks);
     assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
     let mut database = host.open_database().expect("it has been open");
@@ -69,7 +70,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     restored_host.history = host.history;
     restore(&mut restored_host, &backup, rng);
     assert_eq!(
-        recover(&mut restored_host, rng, marks),
+        complete_recovery(&mut restored_host, rng, marks),
         Ok(expected_summary),
         "a restore differs from a recovery"
     );
@@ -93,28 +94,29 @@ fn check_start_needs_database(mut host: Host, rng: &mut Stream) {
 }
 
 /// Completes a forced recovery without writing to the log, and checks the rows.
-fn recover(host: &mut Host, rng: &mut Stream, marks: &mut MarkCounts) -> Result<Summary, StartError> {
-    let commit = host.durable().hard_state.commit;
-    let last_committed_change = lock(&host.history).range(..=commit).next_back().map(|(index, _)| *index);
+fn complete_recovery(
+    host: &mut Host,
+    rng: &mut Stream,
+    marks: &mut MarkCounts,
+) -> Result<Summary, StartError> {
+    let commit_index = host.recover_log().hard_state.commit;
+    let last_change_index = lock(&host.history).range(..=commit_index).next_back().map(|(index, _)| *index);
     let mut node = host.start_node(rng, Instant::ORIGIN)?;
     let rows = host.disk.after_power_loss().tables().rows;
     let summary = rows.summary();
-    assert!(rows.is_whole(), "a survivor continues with incomplete rows");
+    assert!(rows.matches_checksum(), "a survivor continues with incomplete rows");
     assert_eq!(summary.recoveries, 1, "the database learns of a recovery once");
-    let version = node.rules_in_force().map_or(1, |rules| rules.version);
+    let log_version = node.rules_in_force().map_or(1, |rules| rules.version);
     assert_eq!(
         summary.effective_version(),
-        version,
+        log_version,
         "the rows of a survivor have another version than its log"
     );
     let mut outputs = core::iter::from_fn(|| node.poll());
     if outputs.any(|output| matches!(output, Output::Event(Event::DatabaseAdopted { .. }))) {
         marks.add(Mark::Adopted, 1);
     } else {
-        assert!(
-            Some(summary.index) >= last_committed_change,
-            "a survivor loses commands without reporting it"
-        );
+        assert!(Some(summary.index) >= last_change_index, "a survivor loses commands without reporting it");
     }
     Ok(summary)
 }
@@ -122,7 +124,8 @@ fn recover(host: &mut Host, rng: &mut Stream, marks: &mut MarkCounts) -> Result<
 fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
     let owner = host.owner();
     let mut backup = Vec::new();
-    back_up_with(&mut host.log, Some(machine), &owner, OnGap::Fail, &mut backup).expect("it has its state");
+    back_up_with(&mut host.raft_log, Some(machine), &owner, OnGap::Fail, &mut backup)
+        .expect("it has its state");
     backup
 }
 
@@ -136,12 +139,12 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     match rng.below(7) {
         // The process crashes, the disk is too small, or a write is corrupted.
         0 => first_attempt.disk.state().changes_until_crash = Some(rng.below(10)),
-        1 => first_attempt.disk.state().capacity = Some(below(rng, 3 * backup.len())),
+        1 => first_attempt.disk.state().capacity_bytes = Some(below(rng, 3 * backup.len())),
         2 => first_attempt.disk.state().corrupts_next_write = true,
         // The database is empty, and ignores the file that it should install.
         3 => {
             first_attempt.disk.state().replace_tables(Tables::default());
-            first_attempt.disk.state().ignores_files = true;
+            first_attempt.disk.state().ignores_installs = true;
         }
         // There is no directory in which to spool the copy.
         4 => {
@@ -156,8 +159,8 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
         try_restore(&first_attempt, backup)
     };
     host.disk = host.disk.after_power_loss();
-    host.disk.state().capacity = None;
-    host.log = match first_result {
+    host.disk.state().capacity_bytes = None;
+    host.raft_log = match first_result {
         Ok(log) => log,
         Err(_) => try_restore(host, backup).expect("a restore without faults succeeds"),
     };
@@ -173,13 +176,13 @@ fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, Bac
     let owner = host.owner();
     let owned_backup = backup.to_vec();
     let query = database.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
-    let (sender, result) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     host.disk.state().on_read = Some(Box::new(move || {
         sender.send(restore_into(&mut database, &owner, &owned_backup)).expect("the operator waits");
     }));
     let empty_chain = 0_u64;
     assert_eq!(query.write(), codec::encode(&Some(empty_chain)), "a restore changes an open view");
-    result.try_recv().expect("the query has read a page")
+    receiver.try_recv().expect("the query has read a page")
 }
 
 fn restore_into(
@@ -194,8 +197,8 @@ fn restore_into(
 
 /// Restores the backup of a cluster that has had only the key-value store, which must empty the database.
 fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
-    let mut previous_machine = run_alone(&mut host, KeyValue::default(), rng);
-    let backup = back_up(&mut host, &mut previous_machine);
+    let mut key_value_store = run_single_node_cluster(&mut host, KeyValue::default(), rng);
+    let backup = back_up(&mut host, &mut key_value_store);
     // The next version of the application adds the database beside the key-value store.
     host.version_max += 1;
     let mut machine =
@@ -211,9 +214,9 @@ fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
 
 /// Restores the backup of a state in memory into the database of the host.
 fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
-    let initial_machine = host.in_memory();
-    let mut previous_machine = run_alone(&mut host, initial_machine, rng);
-    let backup = back_up(&mut host, &mut previous_machine);
+    let initial_machine = host.in_memory_machine();
+    let mut in_memory_machine = run_single_node_cluster(&mut host, initial_machine, rng);
+    let backup = back_up(&mut host, &mut in_memory_machine);
     if host.copy_method == CopyMethod::File {
         let previous_rows = host.disk.tables().rows;
         let keeps_rows = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
@@ -222,30 +225,33 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     }
     restore(&mut host, &backup, rng);
     // A restore counts as a recovery.
-    previous_machine.rows.update(|summary| summary.recoveries += 1);
+    in_memory_machine.rows.update_summary(|summary| summary.recoveries += 1);
     assert_eq!(
-        recover(&mut host, rng, marks),
-        Ok(previous_machine.rows.summary()),
+        complete_recovery(&mut host, rng, marks),
+        Ok(in_memory_machine.rows.summary()),
         "an import changes the state"
     );
     marks.add(Mark::Imported, 1);
 }
 
 /// Replaces the log by that of a new cluster of one node, and returns its last state.
-fn run_alone<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Stream) -> M {
-    host.log = MemoryStorage::default();
-    host.history = History::default();
-    assert_eq!(host.durable().survive(host.id), Err(StartError::NoMember));
+fn run_single_node_cluster<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Stream) -> M {
+    host.raft_log = MemoryStorage::default();
+    host.history = ChainHistory::default();
+    assert_eq!(host.recover_log().survive(host.id), Err(StartError::NoMember));
     let config = Config { peers: BTreeSet::new(), ..host.config() };
     let mut now = Instant::ORIGIN;
     let mut node =
-        Node::start(config, Seed::new(rng.draw()), host.durable(), machine, now).expect("it is new");
-    for number in 1..rng.between(20, 50) {
+        Node::start(config, Seed::new(rng.draw()), host.recover_log(), machine, now).expect("it is new");
+    for request_number in 1..rng.between(20, 50) {
         now = now + Duration::from_millis(200);
         node.handle_timeout(now);
         let request = Request::Propose(Proposal::Command(random_command(rng, 100)));
-        let mut inputs =
-            VecDeque::from([Input::Request { id: RequestId::new(number), from: Caller::Operator, request }]);
+        let mut inputs = VecDeque::from([Input::Request {
+            id: RequestId::new(request_number),
+            from: Caller::Operator,
+            request,
+        }]);
         while let Some(input) = inputs.pop_front() {
             node.handle(now, input);
             while let Some(output) = node.poll() {

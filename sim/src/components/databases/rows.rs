@@ -18,7 +18,7 @@ const SUMMARY_KEY: u8 = 0;
 /// All keys are below this one.
 const KEY_END: u8 = 60;
 /// A write to a key below this one sets the timer.
-const TIMED_KEY_END: u8 = 4;
+const TIMER_KEY_END: u8 = 4;
 
 /// Draws a command. It becomes the value of the row that its first byte selects.
 pub(super) fn random_command(rng: &mut Stream, bytes_max: u64) -> Bytes {
@@ -66,12 +66,12 @@ impl Rows {
     }
 
     /// Returns whether the rows match the checksum in their summary.
-    pub(super) fn is_whole(&self) -> bool {
-        let hashes = self.0.range(SUMMARY_KEY + 1..).map(|(key, value)| hash(*key, value));
+    pub(super) fn matches_checksum(&self) -> bool {
+        let hashes = self.0.range(SUMMARY_KEY + 1..).map(|(key, value)| hash_row(*key, value));
         hashes.fold(0, |checksum, row_hash| checksum ^ row_hash) == self.summary().checksum
     }
 
-    pub(super) fn update(&mut self, change: impl FnOnce(&mut Summary)) {
+    pub(super) fn update_summary(&mut self, change: impl FnOnce(&mut Summary)) {
         let mut summary = self.summary();
         change(&mut summary);
         self.0.insert(SUMMARY_KEY, codec::encode(&summary).into());
@@ -80,14 +80,14 @@ impl Rows {
     pub(super) fn apply_command(&mut self, context: &Context, command: &[u8]) {
         let key = (command[0] % KEY_END).max(SUMMARY_KEY + 1);
         let previous_value = self.0.insert(key, Bytes::copy_from_slice(command));
-        self.update(|summary| {
+        self.update_summary(|summary| {
             summary.index = context.index;
             summary.chain = xxh3_64_with_seed(command, summary.chain);
             if let Some(previous_value) = previous_value {
-                summary.checksum ^= hash(key, &previous_value);
+                summary.checksum ^= hash_row(key, &previous_value);
             }
-            summary.checksum ^= hash(key, command);
-            if key < TIMED_KEY_END {
+            summary.checksum ^= hash_row(key, command);
+            if key < TIMER_KEY_END {
                 summary.deadline = Some(context.time + Duration::from_millis(300));
             }
         });
@@ -95,23 +95,23 @@ impl Rows {
 
     pub(super) fn fire_timer(&mut self, context: &Context) {
         // The timer writes the first key that does not set it again.
-        self.apply_command(context, &[TIMED_KEY_END]);
-        self.update(|summary| summary.deadline = None);
+        self.apply_command(context, &[TIMER_KEY_END]);
+        self.update_summary(|summary| summary.deadline = None);
     }
 }
 
-fn hash(key: u8, value: &[u8]) -> u64 {
+fn hash_row(key: u8, value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, key.into())
 }
 
 /// The application before its state moved to a database.
 #[derive(Clone)]
-pub(super) struct InMemory {
+pub(super) struct InMemoryMachine {
     pub(super) rows: Rows,
     pub(super) version_max: u16,
 }
 
-impl StateMachine for InMemory {
+impl StateMachine for InMemoryMachine {
     fn rules(&self) -> Rules {
         rules(self.version_max)
     }
@@ -127,7 +127,7 @@ impl StateMachine for InMemory {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.rows.update(|summary| summary.version = context.version);
+        self.rows.update_summary(|summary| summary.version = context.version);
     }
 
     fn next_deadline(&self) -> Option<Duration> {

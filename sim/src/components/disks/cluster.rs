@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn nodes(&self) -> Vec<NodeId> {
+    pub(super) fn node_ids(&self) -> Vec<NodeId> {
         self.hosts.keys().copied().collect()
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
             return;
         }
         self.print_event(format_args!("node {node} starts"));
-        self.checker.long_down_nodes.remove(&node);
+        self.checker.down_before_surplus.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
@@ -114,7 +114,7 @@ impl Cluster {
         let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
         self.processes.start(node, machine.expect("a valid configuration"));
         // The new process connects to its peers, which learn that the previous process is gone.
-        for peer in self.nodes().into_iter().filter(|peer| *peer != node) {
+        for peer in self.node_ids().into_iter().filter(|peer| *peer != node) {
             self.processes.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
         }
@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Sends a request of an operator, and returns its reply if one comes in time.
-    pub(super) fn call(&mut self, node: NodeId, request: Request) -> Option<Reply> {
+    pub(super) fn call_node(&mut self, node: NodeId, request: Request) -> Option<Reply> {
         if !self.processes.running.contains_key(&node) {
             return None;
         }
@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     fn config(&self, node: NodeId) -> Config {
-        let peers = self.nodes().into_iter().filter(|peer| *peer != node).map(address).collect();
+        let peers = self.node_ids().into_iter().filter(|peer| *peer != node).map(address).collect();
         let mut config = Config::new(node, address(node), peers);
         config.limits.founding_delay = Duration::ZERO;
         config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
@@ -214,7 +214,7 @@ impl Driver for Cluster {
 
     fn end_turn(&mut self, node: NodeId, _: u32) {
         let is_full = self.processes.node(node).accepts_only_deletions();
-        let has_changed = self.checker.record_disk_state(node, is_full);
+        let has_changed = self.checker.observe_disk(node, is_full);
         if has_changed {
             self.print_event(format_args!("node {node} is full: {is_full}"));
         }

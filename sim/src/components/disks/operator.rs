@@ -22,11 +22,11 @@ use crate::cluster::workload::admin;
 use crate::components::driver::Driver as _;
 use crate::kit::runtime::choice::{below, pick};
 
-const STEPS: u32 = 8;
+const STEP_COUNT: u32 = 8;
 /// Time within which the cluster must settle after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for which nothing may move in a settled cluster.
-const STABLE_TIME: Duration = Duration::from_secs(10);
+const STABLE_PERIOD: Duration = Duration::from_secs(10);
 /// Time after which the controller knows of a record, and a node of the space that it occupies.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(2500);
 /// Number of segments that a disk needs besides its records: the reserve, the current and the next one, deleted data and Raft.
@@ -39,12 +39,12 @@ pub(super) fn operate(cluster: &mut Cluster) {
     };
     assert!(cluster.run_until(SETTLE_TIMEOUT, is_formed), "the cluster has not formed");
     create_topic(cluster);
-    for _ in 0..STEPS {
+    for _ in 0..STEP_COUNT {
         let node = random_node(cluster);
         match cluster.rng.below(12) {
             0 => create_topic(cluster),
             1 => imitate_restore(cluster),
-            2 | 3 => produce(cluster),
+            2 | 3 => fill_random_topic(cluster),
             4 => stop_rack(cluster, node),
             5 => cluster.stop(node),
             6 | 7 => start_all(cluster),
@@ -64,23 +64,23 @@ pub(super) fn operate(cluster: &mut Cluster) {
 }
 
 fn start_all(cluster: &mut Cluster) {
-    for node in cluster.nodes() {
+    for node in cluster.node_ids() {
         cluster.start(node);
     }
 }
 
-fn stop_rack(cluster: &mut Cluster, member: NodeId) {
-    let rack = cluster.hosts[&member].rack.clone();
-    for node in cluster.nodes() {
+fn stop_rack(cluster: &mut Cluster, chosen_node: NodeId) {
+    let rack = cluster.hosts[&chosen_node].rack.clone();
+    for node in cluster.node_ids() {
         let is_in_same_rack = rack.is_some() && cluster.hosts[&node].rack == rack;
-        if node == member || is_in_same_rack {
+        if node == chosen_node || is_in_same_rack {
             cluster.stop(node);
         }
     }
 }
 
 fn random_node(cluster: &mut Cluster) -> NodeId {
-    let nodes = cluster.nodes();
+    let nodes = cluster.node_ids();
     *pick(&mut cluster.rng, &nodes)
 }
 
@@ -95,7 +95,7 @@ fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
 fn send_to_leader(cluster: &mut Cluster, request: Request) {
     if let Some(leader) = cluster.processes.leaders().pop() {
         cluster.print_event(format_args!("{request:?}"));
-        cluster.call(leader, request);
+        cluster.call_node(leader, request);
     }
 }
 
@@ -136,7 +136,7 @@ fn imitate_restore(cluster: &mut Cluster) {
     let spec = spec(cluster, initial_factor);
     let name = spec.name.clone();
     // The first node always has a large disk.
-    let first_node = cluster.nodes()[0];
+    let first_node = cluster.node_ids()[0];
     let partition_count = 6;
     let assignments = vec![vec![first_node]; partition_count];
     propose(cluster, Command::CreateTopic { spec, assignments });
@@ -167,16 +167,16 @@ fn change_replication_factor(cluster: &mut Cluster) {
     // While no partition has too many replicas, the controller has not chosen which to drop. It must not prefer the nodes that
     // are down now.
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
-        let mut down_nodes = cluster.nodes();
+        let mut down_nodes = cluster.node_ids();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
-        cluster.checker.long_down_nodes.extend(down_nodes);
+        cluster.checker.down_before_surplus.extend(down_nodes);
     }
     send_to_leader(cluster, Request::set_replication_factor(topic, version, replication_factor));
 }
 
 fn toggle_draining(cluster: &mut Cluster, node: NodeId) {
-    let record = cluster.metadata().node(node).expect("all nodes have registered");
-    let command = Command::SetDraining { node, seen: record.changed, is_draining: !record.is_draining };
+    let node_info = cluster.metadata().node(node).expect("all nodes have registered");
+    let command = Command::SetDraining { node, seen: node_info.changed, is_draining: !node_info.is_draining };
     propose(cluster, command);
 }
 
@@ -191,7 +191,7 @@ fn rebalance_or_delete(cluster: &mut Cluster) {
     }
 }
 
-fn produce(cluster: &mut Cluster) {
+fn fill_random_topic(cluster: &mut Cluster) {
     if let Some(topic) = random_topic(cluster) {
         fill_topic(cluster, topic);
     }
@@ -200,11 +200,11 @@ fn produce(cluster: &mut Cluster) {
 /// Writes about one or two segments to each partition of a topic, as far as they accept records.
 fn fill_topic(cluster: &mut Cluster, topic: TopicId) {
     let partition_count = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
-    let bytes = cluster.rng.between(2000, 8000);
-    cluster.print_event(format_args!("topic {topic} gets records of {bytes} bytes"));
+    let value_bytes = cluster.rng.between(2000, 8000);
+    cluster.print_event(format_args!("topic {topic} gets records of {value_bytes} bytes"));
     for number in 0..saturating_u32(partition_count) {
         for _ in 0..16 {
-            let is_acknowledged = write_record(cluster, PartitionId { topic, number }, bytes);
+            let is_acknowledged = write_record(cluster, PartitionId { topic, number }, value_bytes);
             if !is_acknowledged {
                 break;
             }
@@ -215,40 +215,41 @@ fn fill_topic(cluster: &mut Cluster, topic: TopicId) {
 }
 
 /// Produces one record. Returns whether it was acknowledged.
-fn write_record(cluster: &mut Cluster, partition: PartitionId, bytes: u64) -> bool {
+fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64) -> bool {
     let Some(leader) = cluster.metadata().partition(partition).and_then(|record| record.leader) else {
         return false;
     };
     let Some(process) = cluster.processes.running.get(&leader) else { return false };
-    let leader_view = process
+    let partition_at_leader = process
         .machine
         .replicas()
         .and_then(|replicas| replicas.replica(partition))
         .map(|replica| replica.view().partition.clone());
-    let records = records::encode(&[Record { key: None, value: vec![7; to_usize(bytes)].into() }]);
-    if bytes > 0 {
-        cluster.checker.count_produced(partition, to_u64(records.len()));
+    let records = records::encode(&[Record { key: None, value: vec![7; to_usize(value_bytes)].into() }]);
+    if value_bytes > 0 {
+        cluster.checker.count_produced_bytes(partition, to_u64(records.len()));
     }
     let produce =
         Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
     let reply = cluster
-        .call(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
+        .call_node(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
     if let Some(Reply::Told(Ok(Answer::Produced { first: Some(first) }))) = reply {
-        cluster.checker.acknowledged_ends.insert(partition, first.next());
+        cluster.checker.acknowledged_end_offsets.insert(partition, first.next());
         return true;
     }
     let lacks_replicas =
         matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
-    let is_blocked_by_move = lacks_replicas && leader_view.as_ref().is_some_and(has_original_isr);
+    let is_blocked_by_move =
+        lacks_replicas && partition_at_leader.as_ref().is_some_and(are_original_replicas_in_sync);
     assert!(!is_blocked_by_move, "a move blocks the writes to {partition}");
     false
 }
 
 /// Returns whether all replicas are in the ISR, apart from those that a move is adding.
-fn has_original_isr(record: &Partition) -> bool {
+fn are_original_replicas_in_sync(partition: &Partition) -> bool {
     let original_replicas =
-        record.reassignment.as_ref().map_or(&record.replicas, |reassignment| &reassignment.original);
-    record.eligible.is_empty() && original_replicas.iter().all(|node| record.in_sync.contains(node))
+        partition.reassignment.as_ref().map_or(&partition.replicas, |reassignment| &reassignment.original);
+    partition.eligible.is_empty() && original_replicas.iter().all(|node| partition.in_sync.contains(node))
 }
 
 /// Ends all faults. The cluster must reach its goal, and then stay as it is.
@@ -258,10 +259,10 @@ fn settle(cluster: &mut Cluster) {
     start_all(cluster);
     let deadline = cluster.processes.now + SETTLE_TIMEOUT;
     let mut stable_since = cluster.processes.now;
-    while cluster.processes.now < stable_since + STABLE_TIME {
+    while cluster.processes.now < stable_since + STABLE_PERIOD {
         let moves_before = cluster.checker.move_count;
         cluster.run_for(Duration::from_secs(1));
-        let mut remaining_work = unfinished_work(cluster);
+        let mut remaining_work = describe_unfinished_work(cluster);
         if remaining_work.is_none() && cluster.checker.move_count != moves_before {
             remaining_work = Some("replicas keep moving".to_owned());
         }
@@ -279,23 +280,23 @@ fn settle(cluster: &mut Cluster) {
 
 fn are_all_active(cluster: &Cluster) -> bool {
     let is_active =
-        |node| cluster.metadata().node(node).is_some_and(|record| record.state == NodeState::Active);
-    cluster.nodes().into_iter().all(is_active)
+        |node| cluster.metadata().node(node).is_some_and(|node_info| node_info.state == NodeState::Active);
+    cluster.node_ids().into_iter().all(is_active)
 }
 
 /// Describes what the cluster has yet to do.
-fn unfinished_work(cluster: &Cluster) -> Option<String> {
+fn describe_unfinished_work(cluster: &Cluster) -> Option<String> {
     let metadata = cluster.metadata();
     if !are_all_active(cluster) || metadata.plan().is_some() {
         return Some(format!("a node is not active, or there is a plan: {:?}", metadata.plan()));
     }
-    for (id, record) in metadata.all_partitions() {
+    for (id, partition) in metadata.all_partitions() {
         let lagging_replicas: Vec<&NodeId> =
-            record.replicas.iter().filter(|node| !record.in_sync.contains(node)).collect();
+            partition.replicas.iter().filter(|node| !partition.in_sync.contains(node)).collect();
         let waits_for_space = lagging_replicas.iter().any(|node| cluster.checker.full_nodes.contains(node));
-        let is_settled = lagging_replicas.is_empty() && record.reassignment.is_none();
+        let is_settled = lagging_replicas.is_empty() && partition.reassignment.is_none();
         if !is_settled && !waits_for_space {
-            return Some(format!("partition {id} is not in sync, or still moves: {record:?}"));
+            return Some(format!("partition {id} is not in sync, or still moves: {partition:?}"));
         }
     }
     misplacement(metadata, &|id, node| has_space(cluster, id, node))
@@ -311,11 +312,11 @@ fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
 }
 
 fn check_records(cluster: &Cluster) {
-    for (id, end) in &cluster.checker.acknowledged_ends {
-        for node in cluster.metadata().partition(*id).iter().flat_map(|record| &record.in_sync) {
+    for (id, end_offset) in &cluster.checker.acknowledged_end_offsets {
+        for node in cluster.metadata().partition(*id).iter().flat_map(|partition| &partition.in_sync) {
             let replica = cluster.processes.node(*node).replicas().and_then(|replicas| replicas.replica(*id));
             assert!(
-                replica.is_some_and(|replica| replica.log().end >= *end),
+                replica.is_some_and(|replica| replica.log().end >= *end_offset),
                 "node {node} lacks records of partition {id}"
             );
         }

@@ -15,18 +15,18 @@ pub(super) struct Checker {
     /// The newest metadata of any node.
     pub(super) metadata: Metadata,
     /// Index of the last change of `metadata`.
-    changed_index: LogIndex,
+    metadata_index: LogIndex,
     /// Number of changes of any partition's replicas.
     pub(super) move_count: u64,
     /// Bytes that were sent to each partition.
     pub(super) produced_bytes: SortedMap<PartitionId, u64>,
     /// End of the acknowledged records of each partition.
-    pub(super) acknowledged_ends: SortedMap<PartitionId, Offset>,
+    pub(super) acknowledged_end_offsets: SortedMap<PartitionId, Offset>,
     pub(super) full_nodes: BTreeSet<NodeId>,
     /// Nodes whose disks only moves can fill: each had no replica to catch up when a move to it began, and no record was produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had a replica too many.
-    pub(super) long_down_nodes: BTreeSet<NodeId>,
+    pub(super) down_before_surplus: BTreeSet<NodeId>,
     /// Whether enough time has passed since the last record for the controller to know of it.
     pub(super) controller_knows_all_records: bool,
 }
@@ -34,10 +34,10 @@ pub(super) struct Checker {
 impl Checker {
     /// Takes the metadata of a node if it is the newest. Returns a description of each change of replicas.
     pub(super) fn observe_metadata(&mut self, index: LogIndex, metadata: &Metadata) -> Vec<String> {
-        if index <= self.changed_index {
+        if index <= self.metadata_index {
             return Vec::new();
         }
-        self.changed_index = index;
+        self.metadata_index = index;
         let previous_metadata = core::mem::replace(&mut self.metadata, metadata.clone());
         let mut changes = Vec::new();
         for (id, after) in metadata.all_partitions() {
@@ -47,19 +47,19 @@ impl Checker {
                 continue;
             };
             if before.replicas != after.replicas || before.reassignment != after.reassignment {
-                self.record_move(before, after);
+                self.observe_move(before, after);
                 changes.push(format!("partition {id} is on {:?}, {:?}", after.replicas, after.reassignment));
             }
         }
         changes
     }
 
-    fn record_move(&mut self, before: &Partition, after: &Partition) {
+    fn observe_move(&mut self, before: &Partition, after: &Partition) {
         self.move_count += 1;
         let drops_in_sync_replica =
             before.reassignment.is_none() && after.replicas.len() < before.in_sync.len();
         if drops_in_sync_replica {
-            let kept_down_node = after.replicas.iter().find(|node| self.long_down_nodes.contains(node));
+            let kept_down_node = after.replicas.iter().find(|node| self.down_before_surplus.contains(node));
             assert_eq!(
                 kept_down_node, None,
                 "a partition has dropped a replica in favor of a node that is down"
@@ -68,9 +68,9 @@ impl Checker {
         let original_replicas =
             before.reassignment.as_ref().map_or(&before.replicas, |reassignment| &reassignment.original);
         if after.reassignment.is_none() {
-            let is_respread = after.replicas.len() == original_replicas.len()
+            let spans_more_racks = after.replicas.len() == original_replicas.len()
                 && self.rack_count(&after.replicas) > self.rack_count(original_replicas);
-            self.marks.add(Mark::Respread, is_respread.into());
+            self.marks.add(Mark::Respread, spans_more_racks.into());
             self.marks.add(Mark::Grown, (after.replicas.len() > original_replicas.len()).into());
             self.marks.add(Mark::Shrunk, (after.replicas.len() < original_replicas.len()).into());
             self.marks.add(
@@ -100,14 +100,14 @@ impl Checker {
     }
 
     /// Counts a batch that is being produced.
-    pub(super) fn count_produced(&mut self, id: PartitionId, bytes: u64) {
+    pub(super) fn count_produced_bytes(&mut self, id: PartitionId, bytes: u64) {
         *self.produced_bytes.entry(id).or_default() += bytes;
         self.controller_knows_all_records = false;
         self.filled_only_by_moves.clear();
     }
 
     /// Records whether a disk is full, which no move may cause. Returns whether that has changed.
-    pub(super) fn record_disk_state(&mut self, node: NodeId, is_full: bool) -> bool {
+    pub(super) fn observe_disk(&mut self, node: NodeId, is_full: bool) -> bool {
         let has_changed = if is_full { self.full_nodes.insert(node) } else { self.full_nodes.remove(&node) };
         if has_changed {
             assert!(

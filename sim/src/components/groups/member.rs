@@ -14,7 +14,7 @@ use rivven_cluster::time::Instant;
 use super::{AssignedReader, Event, FAULTS_END_MILLIS, Mark, Member, World, results_transaction};
 
 /// Time that an application has to finish the records of a revoked partition.
-const HAND_OVER_MILLIS: u64 = 1500;
+const REVOCATION_TIMEOUT_MILLIS: u64 = 1500;
 /// Interval at which a member polls its timers and the topic.
 const TICK_MILLIS: u64 = 150;
 /// Bytes of records that a reader requests at a time.
@@ -42,7 +42,7 @@ impl World {
         let session = self.next_entry_context(None).index;
         let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
-        let hand_over_within = Duration::from_millis(HAND_OVER_MILLIS);
+        let hand_over_within = Duration::from_millis(REVOCATION_TIMEOUT_MILLIS);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
         let group = Group::join(self.keys.clone(), session, settings, partition_count, self.now());
         let readers = SortedMap::new();
@@ -52,7 +52,7 @@ impl World {
                 group,
                 readers,
                 partition_count,
-                is_working: false,
+                is_processing: false,
                 is_leaving: false,
                 paused_until_millis: 0,
             },
@@ -62,12 +62,12 @@ impl World {
     }
 
     /// Ends a member. Its requests still arrive, and its session lasts for a while.
-    pub(super) fn crash(&mut self, session: LogIndex) {
+    pub(super) fn stop_member(&mut self, session: LogIndex) {
         self.members.remove(&session);
         self.schedule(session, Event::EndSession);
     }
 
-    pub(super) fn pause(&mut self, session: LogIndex) {
+    pub(super) fn pause_member(&mut self, session: LogIndex) {
         let end_millis = self.now_millis + self.rng.below(1000);
         if let Some(member) = self.members.get_mut(&session) {
             member.paused_until_millis = end_millis;
@@ -86,15 +86,15 @@ impl World {
             }
             Event::Query(query @ Query::Scan(_)) => GroupInput::Scanned(self.query(&query)),
             Event::Query(watch) => {
-                let changes: Changes = self.query(&watch);
-                if changes.changes.is_empty() {
+                let response: Changes = self.query(&watch);
+                if response.changes.is_empty() {
                     // The watch waits at the store, which is modelled by polling.
                     let retry_at = self.now_millis + self.rng.between(1, TICK_MILLIS);
                     self.queue.push(retry_at, (session, Event::Query(watch)));
                     return;
                 }
                 let is_delivered = self.rng.chance(9, 10);
-                GroupInput::Watched(is_delivered.then_some(changes))
+                GroupInput::Watched(is_delivered.then_some(response))
             }
             Event::Read { .. }
             | Event::Input(_)
@@ -108,7 +108,7 @@ impl World {
                     self.members.insert(session, member);
                 } else {
                     // The session of a member ends soon after it, as after a crash. One that did not want to leave is replaced.
-                    self.crash(session);
+                    self.stop_member(session);
                     if !member.is_leaving {
                         self.add_member();
                     }
@@ -183,7 +183,7 @@ impl World {
                 GroupOutput::Committed(_) => {
                     // If only a part of the taken records was committed, the application takes the rest again.
                     member.group.put_back();
-                    member.is_working = false;
+                    member.is_processing = false;
                     member.group.handle(self.now(), GroupInput::Finished);
                 }
                 GroupOutput::Ended(result) => {
@@ -201,7 +201,7 @@ impl World {
 
     /// Lets an idle application take its next records, or leave.
     fn start_processing(&mut self, session: LogIndex, member: &mut Member) {
-        if member.is_working {
+        if member.is_processing {
             return;
         }
         if member.is_leaving {
@@ -210,33 +210,33 @@ impl World {
             return;
         }
         let is_at_end = member.group.is_at_end();
-        let records_max = if self.works_in_chunks { 4 } else { usize::MAX };
+        let records_max = if self.processes_in_chunks { 4 } else { usize::MAX };
         let Some(records) = member.group.take_at_most(records_max) else { return };
         assert!(!is_at_end, "a member at the end of its partitions had records");
-        member.is_working = true;
+        member.is_processing = true;
         let is_too_slow = self.has_failures && self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 40);
         if is_too_slow {
             return self
                 .queue
-                .push(self.now_millis + 2 * HAND_OVER_MILLIS, (session, Event::Processed(records)));
+                .push(self.now_millis + 2 * REVOCATION_TIMEOUT_MILLIS, (session, Event::Processed(records)));
         }
         self.schedule(session, Event::Processed(records));
     }
 
-    fn finish_processing(&mut self, member: &mut Member, processed: GroupRecords) {
-        let number = processed.position.partition().number;
+    fn finish_processing(&mut self, member: &mut Member, taken: GroupRecords) {
+        let partition_number = taken.position.partition().number;
         let has_reader =
-            member.readers.get(&number).is_some_and(|assigned| assigned.token == processed.token);
+            member.readers.get(&partition_number).is_some_and(|assigned| assigned.token == taken.token);
         assert_eq!(
-            member.group.reads(number, processed.token),
+            member.group.reads(partition_number, taken.token),
             has_reader,
-            "whether partition {number} is read"
+            "whether partition {partition_number} is read"
         );
         // The group has work as long as the member owns the partition of these records.
-        if self.works_in_chunks && member.group.has_work() {
-            return self.finish_chunk(member, &processed);
+        if self.processes_in_chunks && member.group.has_work() {
+            return self.finish_chunk(member, &taken);
         }
-        let values = processed.records.into_iter().map(|consumed| consumed.record.value);
+        let values = taken.records.into_iter().map(|consumed| consumed.record.value);
         if !member.group.has_work() {
             assert!(self.has_failures, "a partition was given up before its records were finished");
             self.mark(Mark::SlowApplicationRevoked);
@@ -249,15 +249,21 @@ impl World {
                 assert!(is_new || self.has_failures, "record {value:?} came twice without a failure");
             }
         }
-        member.is_working = false;
+        member.is_processing = false;
         member.group.handle(self.now(), GroupInput::Finished);
     }
 
-    fn read_partition(&mut self, session: LogIndex, number: u32, token: LogIndex, reader: &mut Reader) {
-        let id = PartitionId { topic: self.topic, number };
+    fn read_partition(
+        &mut self,
+        session: LogIndex,
+        partition_number: u32,
+        token: LogIndex,
+        reader: &mut Reader,
+    ) {
+        let id = PartitionId { topic: self.topic, number: partition_number };
         let request = reader.request(READ_BYTES_MAX, Duration::ZERO);
-        let next_read = Event::Read { number, token };
-        let Some(partition) = self.partitions.get(&number) else {
+        let next_read = Event::Read { number: partition_number, token };
+        let Some(partition) = self.partitions.get(&partition_number) else {
             // The topic was recreated with fewer partitions.
             return self.poll_later(session, next_read);
         };
@@ -270,11 +276,13 @@ impl World {
                 self.schedule(session, Event::Input(input));
             }
             ReaderStep::Again => self.schedule(session, next_read),
-            ReaderStep::Refused(error) => panic!("a reader of partition {number} cannot go on: {error}"),
+            ReaderStep::Refused(error) => {
+                panic!("a reader of partition {partition_number} cannot go on: {error}")
+            }
             ReaderStep::Stopped(discontinuity, resumed_reader) => {
                 assert!(self.has_failures, "without a failure, {discontinuity}");
                 *reader = resumed_reader;
-                self.on_discontinuity(number, &discontinuity);
+                self.on_discontinuity(partition_number, &discontinuity);
                 self.schedule(session, next_read);
             }
         }
@@ -282,15 +290,15 @@ impl World {
 
     /// Repeats a read that has found no records after a random interval.
     fn poll_later(&mut self, session: LogIndex, read: Event) {
-        let delay_max = if self.now_millis < FAULTS_END_MILLIS { 200 } else { 3000 };
-        let delay = self.rng.between(1, delay_max);
-        self.queue.push(self.now_millis + delay, (session, read));
+        let delay_max_millis = if self.now_millis < FAULTS_END_MILLIS { 200 } else { 3000 };
+        let delay_millis = self.rng.between(1, delay_max_millis);
+        self.queue.push(self.now_millis + delay_millis, (session, read));
     }
 
-    fn on_discontinuity(&mut self, number: u32, discontinuity: &Discontinuity) {
+    fn on_discontinuity(&mut self, partition_number: u32, discontinuity: &Discontinuity) {
         if let Discontinuity::Differs { from: None, .. } = discontinuity {
             // The reader cannot tell where the logs diverge, so it reads the whole partition again.
-            if let Some(partition) = self.partitions.get(&number) {
+            if let Some(partition) = self.partitions.get(&partition_number) {
                 self.repeatable_records.extend(partition.retained_values());
             }
             self.mark(Mark::LogDivergedAtUnknownOffset);

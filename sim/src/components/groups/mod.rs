@@ -65,11 +65,11 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         verbose,
         has_failures: rng.chance(2, 3),
         commits_results: rng.chance(1, 2),
-        works_in_chunks: Seed::new(seed).stream("pieces", 0).chance(1, 5),
+        processes_in_chunks: Seed::new(seed).stream("pieces", 0).chance(1, 5),
         rng,
         queue: Queue::default(),
         store: KeyValue::default(),
-        last_index: LogIndex::new(1),
+        applied_index: LogIndex::new(1),
         live_sessions: BTreeSet::new(),
         keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
@@ -93,12 +93,12 @@ struct World {
     /// Whether applications commit a result with each record.
     commits_results: bool,
     /// Whether applications take a few records at a time, and may finish only some of them.
-    works_in_chunks: bool,
+    processes_in_chunks: bool,
     /// Scheduled events, each with the session of its member.
     queue: Queue<(LogIndex, Event)>,
     store: KeyValue,
     /// Index of the last entry that the store has applied.
-    last_index: LogIndex,
+    applied_index: LogIndex,
     /// Sessions that have not ended. A session can outlive its member, or end before it.
     live_sessions: BTreeSet<LogIndex>,
     keys: GroupKeys,
@@ -120,7 +120,7 @@ struct Member {
     /// Number of partitions of the topic, as this member last saw it.
     partition_count: u32,
     /// Whether the application has taken records that it has not finished.
-    is_working: bool,
+    is_processing: bool,
     is_leaving: bool,
     paused_until_millis: u64,
 }
@@ -157,9 +157,9 @@ enum Event {
 impl World {
     fn run(&mut self) {
         while self.now_millis < FAULTS_END_MILLIS {
-            self.inject_event();
-            let next_injection_millis = self.now_millis + self.rng.between(1, 30);
-            self.run_until(next_injection_millis);
+            self.take_random_action();
+            let next_action_millis = self.now_millis + self.rng.between(1, 30);
+            self.run_until(next_action_millis);
         }
         for partition in self.partitions.values_mut() {
             partition.stale_high_watermark = None;
@@ -202,25 +202,25 @@ impl World {
         self.now_millis = end_millis;
     }
 
-    fn inject_event(&mut self) {
+    fn take_random_action(&mut self) {
         let partition_count = self.partition_count();
-        let number = saturating_u32(self.rng.below(partition_count.into()));
+        let partition_number = saturating_u32(self.rng.below(partition_count.into()));
         // One of four places in the group is drawn. Only a vacant place is joined, so groups stay small.
         let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
-        let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
+        let partition = self.partitions.get_mut(&partition_number).expect("numbers have no gaps");
         let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
         match roll {
             0..8 if session.is_none() => self.add_member(),
             0..6 if let Some(session) = session => self.schedule(session, Event::Leave),
             8 => self.add_partition(),
-            9..40 => partition.elect(&mut self.rng),
+            9..40 => partition.elect_leader(&mut self.rng),
             // The rolls from 180 on are failures.
-            180..187 => self.repeatable_records.extend(partition.elect_uncleanly(&mut self.rng)),
+            180..187 => self.repeatable_records.extend(partition.elect_unclean_leader(&mut self.rng)),
             187..189 => partition.trim(&mut self.rng),
-            189 if self.rng.chance(1, 4) => self.recreate_topic(number + 1),
-            190..192 => self.reset_position(number),
-            192..195 if let Some(session) = session => self.crash(session),
-            195..198 if let Some(session) = session => self.pause(session),
+            189 if self.rng.chance(1, 4) => self.recreate_topic(partition_number + 1),
+            190..192 => self.reset_position(partition_number),
+            192..195 if let Some(session) = session => self.stop_member(session),
+            195..198 if let Some(session) = session => self.pause_member(session),
             198.. if let Some(session) = session => self.end_session(session),
             // The rolls from 40 to 179 append records, and so do those whose guards have failed.
             _ => partition.append(self.now_millis, saturating_u32(self.rng.between(1, 3))),
@@ -237,11 +237,14 @@ impl World {
     }
 
     /// Rewinds the committed offset of a partition as an operator does. The group must process its records again.
-    fn reset_position(&mut self, number: u32) {
-        for value in self.partitions[&number].retained_values() {
+    fn reset_position(&mut self, partition_number: u32) {
+        for value in self.partitions[&partition_number].retained_values() {
             self.processed_records.remove(&value);
         }
-        let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
+        let start = RecordPosition::new(
+            PartitionId { topic: self.topic, number: partition_number },
+            Offset::default(),
+        );
         self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
     }
 
@@ -255,15 +258,16 @@ impl World {
 
     /// Schedules an event after a random network delay.
     fn schedule(&mut self, session: LogIndex, event: Event) {
-        let delay_max = if self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 8) { 300 } else { 5 };
-        self.queue.push(self.now_millis + self.rng.between(1, delay_max), (session, event));
+        let delay_max_millis =
+            if self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 8) { 300 } else { 5 };
+        self.queue.push(self.now_millis + self.rng.between(1, delay_max_millis), (session, event));
     }
 
     /// Advances the log by one entry, and returns its context. `session` is that in which the entry's command runs.
     fn next_entry_context(&mut self, session: Option<LogIndex>) -> Context {
-        self.last_index = self.last_index.next();
+        self.applied_index = self.applied_index.next();
         let feature_level = kv::SYSTEM_KEYS;
-        let mut context = Context::new(self.last_index, feature_level);
+        let mut context = Context::new(self.applied_index, feature_level);
         context.session = session;
         context
     }

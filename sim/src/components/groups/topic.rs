@@ -28,26 +28,26 @@ impl Partition {
     }
 
     /// Appends a batch. The time makes the values of its records unique.
-    pub(super) fn append(&mut self, time_millis: u64, count: u32) {
-        let new_records: Vec<Record> = (0..count)
+    pub(super) fn append(&mut self, time_millis: u64, record_count: u32) {
+        let new_records: Vec<Record> = (0..record_count)
             .map(|position| Record { key: None, value: format!("{time_millis}.{position}").into() })
             .collect();
         let first = self.end_offset();
         let epoch = self.epoch;
         let time = WallSeconds::UNKNOWN;
         let records = records::encode(&new_records);
-        self.batches.push(Batch { first, epoch, count, stamp: None, time, records });
+        self.batches.push(Batch { first, epoch, count: record_count, stamp: None, time, records });
         self.stale_high_watermark = None;
     }
 
-    pub(super) fn elect(&mut self, rng: &mut Stream) {
+    pub(super) fn elect_leader(&mut self, rng: &mut Stream) {
         self.epoch = self.epoch.next();
         let earlier_end = self.random_boundary(rng);
         self.stale_high_watermark = rng.chance(1, 2).then_some(earlier_end);
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
-    pub(super) fn elect_uncleanly(&mut self, rng: &mut Stream) -> Vec<Bytes> {
+    pub(super) fn elect_unclean_leader(&mut self, rng: &mut Stream) -> Vec<Bytes> {
         let previous_values = self.retained_values();
         let end = self.random_boundary(rng);
         if self.previous_log.is_empty() || rng.chance(1, 2) {
@@ -55,7 +55,7 @@ impl Partition {
         }
         // `previous_log` now holds the log of the new leader.
         core::mem::swap(&mut self.batches, &mut self.previous_log);
-        self.elect(rng);
+        self.elect_leader(rng);
         let remaining_values = self.retained_values();
         previous_values.into_iter().filter(|value| !remaining_values.contains(value)).collect()
     }
@@ -82,25 +82,25 @@ impl Partition {
 
     pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
         let start = self.start_offset;
-        let end = self.stale_high_watermark.unwrap_or(self.end_offset());
+        let high_watermark = self.stale_high_watermark.unwrap_or(self.end_offset());
         let PartitionRequest::Consume(consume) = request else {
             return Ok(Answer::Offsets {
                 start,
-                high_watermark: end,
+                high_watermark,
                 end: self.end_offset(),
                 followers: Vec::new(),
             });
         };
         // With an outdated high watermark, a leader cannot tell that an offset is beyond the end.
-        let is_beyond_end = end < consume.from && self.stale_high_watermark.is_none();
+        let is_beyond_end = high_watermark < consume.from && self.stale_high_watermark.is_none();
         if consume.from < start || is_beyond_end {
-            return Err(PartitionRequestError::OutOfRange { start, end });
+            return Err(PartitionRequestError::OutOfRange { start, end: high_watermark });
         }
         let unread_batches =
-            self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
+            self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= high_watermark);
         // A reader that bisects the log requests one byte, because it needs only one batch.
         let batch_count_max = if consume.bytes == 1 { 1 } else { 3 };
         let batches = unread_batches.take(batch_count_max).cloned().collect();
-        Ok(Answer::Consumed { batches, high_watermark: end })
+        Ok(Answer::Consumed { batches, high_watermark })
     }
 }

@@ -29,26 +29,22 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     // An earlier root has the same name, but another key.
     let earlier_root = issue(rng, "root", None, None);
     let intermediate = issue(rng, "intermediate", None, Some(&root));
-    let (names, has_holder) = *pick(rng, &NAMES);
+    let (names, identifies_holder) = *pick(rng, &NAMES);
     let leaf = issue(rng, "leaf", Some(names), Some(&intermediate));
 
-    let (signer, is_authority) = *pick(rng, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
+    let (claimed_ca, is_ca) = *pick(rng, &[(&intermediate, true), (&intermediate, true), (&leaf, false)]);
     let has_root = rng.chance(1, 2);
-    let bundled_key = rng.chance(1, 2).then(|| signer.key().serialize_pem());
-    let mut trusted = vec![signer.pem(), earlier_root.pem()];
+    let bundled_key = rng.chance(1, 2).then(|| claimed_ca.key().serialize_pem());
+    let mut ca_sections = vec![claimed_ca.pem(), earlier_root.pem()];
     if has_root {
-        trusted.push(root.pem());
+        ca_sections.push(root.pem());
     }
-    trusted.extend(bundled_key);
-    save_pem(rng, &path("ca.pem"), trusted);
+    ca_sections.extend(bundled_key);
+    save_pem(rng, &path("ca.pem"), ca_sections);
     assert!(!Authority::exists(directory.path()), "a CA needs its key");
-    save_pem(rng, &path("ca.key"), vec![signer.key().serialize_pem()]);
+    save_pem(rng, &path("ca.key"), vec![claimed_ca.key().serialize_pem()]);
     let reported_has_root = Authority::read(directory.path()).map(|authority| authority.has_root());
-    assert_eq!(
-        reported_has_root.ok(),
-        is_authority.then_some(has_root),
-        "wrong verdict on the chain of a CA"
-    );
+    assert_eq!(reported_has_root.ok(), is_ca.then_some(has_root), "wrong verdict on the chain of a CA");
 
     save_pem(rng, &path("ca.pem"), vec![root.pem()]);
     let mut chain = vec![leaf.pem(), intermediate.pem(), earlier_root.pem()];
@@ -59,11 +55,15 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     save_pem(rng, &path("own.key"), vec![leaf.key().serialize_pem()]);
     let read_result = Credentials::read(&path("ca.pem"), &path("own.pem"), &path("own.key"))
         .map_err(|error| error.to_string());
-    assert_eq!(CertificateId::read(&path("own.pem")).is_ok(), has_holder, "the ID of the holder of a chain");
-    let cluster = read_result.as_ref().map(|credentials| credentials.identity().cluster.as_str());
     assert_eq!(
-        cluster.ok(),
-        has_holder.then_some("demo"),
+        CertificateId::read(&path("own.pem")).is_ok(),
+        identifies_holder,
+        "the ID of the holder of a chain"
+    );
+    let cluster_name = read_result.as_ref().map(|credentials| credentials.identity().cluster.as_str());
+    assert_eq!(
+        cluster_name.ok(),
+        identifies_holder.then_some("demo"),
         "wrong verdict on the names {names:?}: {read_result:?}"
     );
     marks.add(Mark::CredentialsRefused, read_result.is_err().into());

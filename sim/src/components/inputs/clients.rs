@@ -29,7 +29,7 @@ const OPERATOR_HOST: u8 = 1;
 /// Number of the certificate authority that has issued the credentials of the cluster.
 const ISSUER: usize = 0;
 /// The members have the IDs from 1 to this.
-const MEMBER_COUNT: u64 = 3;
+const NODE_COUNT: u64 = 3;
 
 pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     if !rng.chance(1, 8) {
@@ -53,8 +53,8 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
         for _ in 0..RECORD_COUNT {
             producer.send(Record::default()).await.expect("a record is written");
         }
-        let mut member = consume_in_group(rng, &partition_manager).await;
-        delete_from_position(rng, &partition_manager).await;
+        let mut consumer = consume_in_group(rng, &partition_manager).await;
+        check_deletion_after_resume(rng, &partition_manager).await;
         let watch_error = client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.err();
         assert!(
             matches!(watch_error, Some(ClientError::Refused(_))),
@@ -66,13 +66,18 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
             "a query of another machine: {foreign_query_result:?}"
         );
         client.shutdown().await;
-        assert!(member.next().await.is_err(), "a member outlives its client");
-        member.close().await.expect("a member has committed all records");
-        change_access(rng, &cluster.open_client(OPERATOR_HOST, Caller::Operator), &cluster.far_client())
-            .await;
-        let foreign_client = cluster.far_client();
-        foreign_client.expect_lineage("1.1.1".parse().expect("a lineage"));
-        let refusal = foreign_client.get("a").await.expect_err("the cluster has another lineage").to_string();
+        assert!(consumer.next().await.is_err(), "a member outlives its client");
+        consumer.close().await.expect("a member has committed all records");
+        check_access_changes(
+            rng,
+            &cluster.open_client(OPERATOR_HOST, Caller::Operator),
+            &cluster.far_client(),
+        )
+        .await;
+        let misdirected_client = cluster.far_client();
+        misdirected_client.expect_lineage("1.1.1".parse().expect("a lineage"));
+        let refusal =
+            misdirected_client.get("a").await.expect_err("the cluster has another lineage").to_string();
         assert!(refusal.contains("lineage"), "{refusal}");
     });
 }
@@ -88,12 +93,12 @@ async fn start_cluster(seed: Seed) -> Cluster {
 
 /// Reads to the end. Each commit first tries a transaction that it must refuse, or whose condition fails.
 async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) -> GroupConsumer {
-    let member =
+    let consumer =
         GroupConsumer::join(Arc::clone(partition_manager), GROUP, TOPIC, GroupSettings::default()).await;
-    let mut member = member.expect("a member joins");
-    let mut end = Offset::default();
-    while let Some(records) = member.next_before_end().await.expect("records are read") {
-        end = records.position.offset();
+    let mut consumer = consumer.expect("a member joins");
+    let mut end_offset = Offset::default();
+    while let Some(records) = consumer.next_before_end().await.expect("records are read") {
+        end_offset = records.position.offset();
         let put = Operation::put("result", "1");
         // `None` stands for a transaction that the member must refuse.
         let (changes, expected_is_met) = match rng.below(3) {
@@ -102,20 +107,20 @@ async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionMan
             _ => (Transaction::new().when("absent", Test::Present).then(put), Some(false)),
         };
         assert_eq!(
-            member.commit_with(changes).await.ok().map(|transacted| transacted.is_met),
+            consumer.commit_with(changes).await.ok().map(|transacted| transacted.is_met),
             expected_is_met
         );
         if rng.chance(1, 2) {
-            member.commit().await.expect("a position is committed");
+            consumer.commit().await.expect("a position is committed");
         }
     }
-    assert_eq!(end.value(), RECORD_COUNT, "a member has stopped before the end");
-    member.commit().await.expect("a position is committed");
-    member
+    assert_eq!(end_offset.value(), RECORD_COUNT, "a member has stopped before the end");
+    consumer.commit().await.expect("a position is committed");
+    consumer
 }
 
 /// Deletes with a consumer that has resumed at a position, and has not validated it yet.
-async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) {
+async fn check_deletion_after_resume(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) {
     let offset = Offset::new(rng.below(RECORD_COUNT));
     let found_position = GroupPositions::new(Arc::clone(partition_manager), GROUP, TOPIC)
         .find(0, StartAt::Offset(offset))
@@ -128,11 +133,12 @@ async fn delete_from_position(rng: &mut Stream, partition_manager: &Arc<Partitio
     } else {
         found_position
     };
-    let start = Consumer::resume(Arc::clone(partition_manager), TOPIC, position).delete_before(offset).await;
-    assert_eq!(start, Ok(offset), "the start of the log after a deletion");
+    let log_start =
+        Consumer::resume(Arc::clone(partition_manager), TOPIC, position).delete_before(offset).await;
+    assert_eq!(log_start, Ok(offset), "the start of the log after a deletion");
 }
 
-async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
+async fn check_access_changes(rng: &mut Stream, operator: &Client, client: &Client) {
     let name = *pick(rng, &["client", "a.client", "operator"]);
     let new_credentials =
         credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, ISSUER);
@@ -146,7 +152,7 @@ async fn change_access(rng: &mut Stream, operator: &Client, client: &Client) {
     let certificate = credentials(Caller::Node(node), ISSUER).sender().certificate.expect("it has an ID");
     let revoke_result = operator.revoke(Revocation::Certificate(certificate)).await;
     let is_protected = matches!(revoke_result, Err(AccessError::Refused(PolicyError::Member(_))));
-    let is_member = node.value() <= MEMBER_COUNT;
+    let is_member = node.value() <= NODE_COUNT;
     assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoke_result:?}");
 
     let resource = *pick(rng, &[Resource::Group, Resource::Key]);

@@ -46,27 +46,27 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         files[CERTIFICATE_FILE].push(read_text("own.pem"));
         files[KEY_FILE].push(read_text("own.key"));
     }
-    let is_sound = rng.chance(2, 3);
-    if !is_sound {
+    let is_intact = rng.chance(2, 3);
+    if !is_intact {
         damage(rng, &mut files);
     }
     // The three parts are saved in one file, or each in its own.
-    let names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
-    for name in names {
-        let sections = names
+    let file_names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
+    for name in file_names {
+        let sections = file_names
             .iter()
             .zip(&files)
             .filter(|(file_name, _)| **file_name == name)
             .flat_map(|(_, sections)| sections);
         save_pem(rng, &path(name), sections.cloned().collect());
     }
-    let [ca_path, certificate_path, key_path] = names.map(path);
+    let [ca_path, certificate_path, key_path] = file_names.map(path);
     let result = Credentials::read(&ca_path, &certificate_path, &key_path);
-    assert_eq!(result.is_ok(), is_sound, "wrong verdict on {names:?}: {result:?}");
-    let Ok(read_credentials) = result else { return marks.add(Mark::CredentialsRefused, 1) };
+    assert_eq!(result.is_ok(), is_intact, "wrong verdict on {file_names:?}: {result:?}");
+    let Ok(loaded_credentials) = result else { return marks.add(Mark::CredentialsRefused, 1) };
     assert!(
-        read_credentials == latest_credentials && read_credentials != old_credentials,
-        "{names:?} were read as other credentials"
+        loaded_credentials == latest_credentials && loaded_credentials != old_credentials,
+        "{file_names:?} were read as other credentials"
     );
     assert_eq!(
         CertificateId::read(&certificate_path).is_err(),
@@ -75,8 +75,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     );
 
     assert!(
-        read_credentials
-            != read_credentials
+        loaded_credentials
+            != loaded_credentials
                 .clone()
                 .trusting(&credentials(Holder { principal, certificate: 2 }, OTHER_CA))
     );
@@ -85,7 +85,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
     assert!(Credentials::read(&ca_path, &unusable_path, &key_path).is_err(), "{unusable_path:?} was read");
     assert_eq!(
-        read_credentials.write(&unusable_path, &unusable_path).is_ok(),
+        loaded_credentials.write(&unusable_path, &unusable_path).is_ok(),
         unusable_path.ends_with("absent"),
         "writing {unusable_path:?}"
     );
@@ -93,7 +93,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     // A service may read its file through another name.
     let link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
     link(key_path.clone(), path("link")).expect("a writable directory");
-    read_credentials.write(&key_path, &key_path).expect("a writable directory");
+    loaded_credentials.write(&key_path, &key_path).expect("a writable directory");
     let reread = Credentials::read(&path("link"), &path("link"), &path("link"));
     assert!(
         reread.is_ok_and(|reread| reread == latest_credentials),

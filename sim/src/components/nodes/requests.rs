@@ -60,7 +60,7 @@ const OPERATOR_REQUESTS: &[RequestKind] = &[
     RequestKind { generate: export, flood_size: 4 },
     RequestKind { generate: change_policy, flood_size: 150 },
     RequestKind { generate: end_sessions, flood_size: 12 },
-    RequestKind { generate: has_seen, flood_size: 9 },
+    RequestKind { generate: has_seen_request, flood_size: 9 },
     RequestKind { generate: evict, flood_size: 2 },
 ];
 
@@ -127,7 +127,7 @@ pub(super) fn flood_with_names(world: &mut World, node: u64) {
         world.submit(node, Sender::new(client_named(number), None), Request::Record, Expected::Rejection);
     }
     let recent_client = client_named(world.rng.between(200, 4199));
-    let request = envelope::has_seen(&Revocation::Name(recent_client));
+    let request = envelope::has_seen_request(&Revocation::Name(recent_client));
     world.submit(
         node,
         Caller::Operator.into(),
@@ -296,10 +296,10 @@ fn end_sessions(world: &mut World, _: u64) -> (Request, Expected) {
 }
 
 /// Asks whether a node has seen the operator who asks, or a client that never calls.
-fn has_seen(world: &mut World, _: u64) -> (Request, Expected) {
+fn has_seen_request(world: &mut World, _: u64) -> (Request, Expected) {
     let is_seen = world.rng.chance(1, 2);
     let subject = Revocation::Name(principal_named(if is_seen { "operator" } else { "absent.client" }));
-    (envelope::has_seen(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
+    (envelope::has_seen_request(&subject), Expected::Answer(envelope::encode(envelope::HAS_SEEN, &is_seen)))
 }
 
 fn random_principal(world: &mut World) -> Principal {
