@@ -17,6 +17,8 @@ use crate::kit::runtime::choice::{below, pick};
 const PROCESS_COUNT: u64 = 6;
 /// Length of a segment in the few runs in which the store must divide its work into steps, in bytes.
 const LARGE_SEGMENT_BYTES: u64 = 400 * 1024;
+/// Size of the application state in a snapshot that takes several steps to scrub.
+const LARGE_STATE_BYTES: usize = 17 * 1024 * 1024;
 /// Number of passes of the scrub after which no damage may be left.
 const SCRUB_PASS_COUNT: usize = 5;
 
@@ -29,6 +31,7 @@ enum Repairs {
     RandomHalf,
 }
 
+/// The disk on which one process after another opens the store, and the damage that the disk has suffered.
 struct Host<'a> {
     run: &'a mut Run,
     disk: SimFolder,
@@ -37,10 +40,12 @@ struct Host<'a> {
 }
 
 pub(super) fn simulate(run: &mut Run) {
+    // A *seal* is a checksum over everything in a write but its payloads. The logs of old releases have none, so nothing
+    // detects further damage to a write that has a damaged payload.
     let lacks_seals = run.rng.chance(1, 5);
-    // Without a seal, no checksum detects further damage to a write that has a damaged payload.
-    let candidates = if lacks_seals { &[Fault::PayloadByte][..] } else { &Fault::ALL };
-    let enabled_kinds = (0..run.rng.between(1, 5)).map(|_| *pick(&mut run.rng, candidates)).collect();
+    let possible_kinds: &[Fault] = if lacks_seals { &[Fault::PayloadByte] } else { &Fault::ALL };
+    let kind_count = run.rng.between(1, 5);
+    let enabled_kinds = (0..kind_count).map(|_| *pick(&mut run.rng, possible_kinds)).collect();
     let segment_bytes =
         if run.rng.chance(1, 100) && !lacks_seals { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES };
     let faults = Faults { enabled_kinds, lacks_seals, ..Faults::default() };
@@ -51,7 +56,8 @@ pub(super) fn simulate(run: &mut Run) {
     }
     for process_number in 1..=PROCESS_COUNT {
         let Some(mut store) = host.start_process() else {
-            return offline::check_quarantine(host.run, &host.disk, &host.faults);
+            offline::check_quarantine(host.run, &host.disk, &host.faults);
+            return;
         };
         let result = if process_number < PROCESS_COUNT {
             host.run_operations(&mut store)
@@ -59,6 +65,7 @@ pub(super) fn simulate(run: &mut Run) {
             host.damage_and_back_up(&mut store)
         };
         host.run.print_event(format_args!("the process ends with {result:?}"));
+        // Only a full disk or the worst damage may end a process with an error.
         if let Err(error) = result
             && !host.disk.has_run_out_of_space()
         {
@@ -75,10 +82,11 @@ pub(super) fn simulate(run: &mut Run) {
 
 impl Host<'_> {
     fn open_store<F: Folder>(&mut self, folder: F) -> Result<SegmentStorage<F>, StorageError> {
-        let salt = self.run.rng.below(u64::MAX);
-        SegmentStorage::resume_sized(folder, &owner(), salt, self.segment_bytes, |_| {})
+        let random_salt = self.run.rng.below(u64::MAX);
+        SegmentStorage::resume_sized(folder, &owner(), random_salt, self.segment_bytes, |_progress| {})
     }
 
+    /// Fills the store with random writes before any fault is injected.
     fn write_initial_history(&mut self) -> Result<(), StorageError> {
         let mut store = self.open_store(self.disk.attach())?;
         let step_count = *pick(&mut self.run.rng, &[2, 10, 10, 30, 30, 30, 60, 130]);
@@ -91,7 +99,7 @@ impl Host<'_> {
         }
         if self.segment_bytes == LARGE_SEGMENT_BYTES {
             // The snapshot and the batches are large, so that the store needs several steps for them.
-            self.run.history.install_snapshot(&mut store, 17 * 1024 * 1024)?;
+            self.run.history.install_snapshot(&mut store, LARGE_STATE_BYTES)?;
             self.finish_scrub_pass(&mut store)?;
             self.run.history.install_snapshot(&mut store, EMPTY_STATE_BYTES)?;
             self.run.history.append(&mut store, Appends { count: 4, bytes_each: 300 * 1024 })?;
@@ -103,7 +111,7 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Makes the last operation durable, so that no crash can undo it.
+    /// Completes the pending disk operations, so that no crash can undo the last write.
     fn make_durable(&mut self) {
         self.disk.settle();
         self.run.history.model_before_last_write = None;
@@ -112,8 +120,9 @@ impl Host<'_> {
     /// Opens the store for a new process. Returns `None` if the damage prevents that.
     fn start_process(&mut self) -> Option<Store> {
         self.run.print_event(format_args!("a process starts on {:?}", layout::file_names(&self.disk)));
-        self.disk.limit_free_space(None);
+        self.lift_space_limit();
         self.disk.clear_out_of_space();
+        // Such a file requests a verification of the whole log, so the start also finds damage that only reads would meet.
         let verifies_at_start = !layout::names_with_prefix(&self.disk, "verify-").is_empty();
         let opens_read_only = self.open_store(ReadOnly(self.disk.attach())).is_ok();
         let open_result = self.open_store(self.disk.attach());
@@ -133,22 +142,24 @@ impl Host<'_> {
         let recovered = store.recover().expect("the store is open");
         self.run.history.check_recovered_state(&recovered);
         self.make_durable();
-        // The new process knows nothing of a snapshot that the previous one saved without using it.
+        // The model discards a snapshot that the previous process saved without using it, as the new process does.
         self.run.history.model.take_saved();
         self.run.marks.add_if(Mark::StartedWithDamage, recovered.logs.damage().is_some());
         Some(store)
     }
 
-    /// Performs drawn operations. A crash can interrupt the last one.
+    /// Performs random operations. The crash that ends the process can interrupt the last one.
     fn run_operations(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let newest_content = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
-        if layout::record_ranges(&newest_content).is_empty() && self.run.rng.chance(1, 2) {
+        let is_newest_empty = layout::record_ranges(&newest_content).is_empty();
+        if is_newest_empty && self.run.rng.chance(1, 2) {
             self.run.print_event(format_args!(
                 "a batch is too large for the empty segment that a crash has left"
             ));
             self.run.history.append(store, Appends { count: 1, bytes_each: newest_content.len() })?;
         }
-        for _ in 0..self.run.rng.below(40) {
+        let operation_count = self.run.rng.below(40);
+        for _ in 0..operation_count {
             self.make_durable();
             let segments_before = layout::segment_names(&self.disk);
             match self.run.rng.below(40) {
@@ -162,12 +173,14 @@ impl Host<'_> {
                 24 => self.fill_disk(),
                 25 => self.repair_all(store)?,
                 26 => self.scrub_unreadable_disk(store),
-                27 if self.run.rng.chance(1, 4) => store.verify_at_next_start(),
-                // Roll 27 ends up here if its guard has failed.
-                27 | 28 => {
-                    let bytes_each = 64 << self.run.rng.below(8);
-                    self.run.history.append(store, Appends { count: 1, bytes_each })?;
+                27 => {
+                    if self.run.rng.chance(1, 4) {
+                        store.verify_at_next_start();
+                    } else {
+                        self.append_random_batch(store)?;
+                    }
                 }
+                28 => self.append_random_batch(store)?,
                 _ => self.run.history.perform_next_step(store)?,
             }
             // Sometimes the process crashes right after it has added or removed a segment.
@@ -182,6 +195,16 @@ impl Host<'_> {
         layout::segment_names(&self.disk).pop().expect("a log has a segment")
     }
 
+    /// Appends a batch whose size is a power of two, from 64 bytes to 8 KiB.
+    fn append_random_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
+        let bytes_each = 64 << self.run.rng.below(8);
+        self.run.history.append(store, Appends { count: 1, bytes_each })
+    }
+
+    fn lift_space_limit(&self) {
+        self.disk.limit_free_space(None);
+    }
+
     fn fill_disk(&mut self) {
         self.run.print_event(format_args!("the disk fills up"));
         let free_bytes = *pick(&mut self.run.rng, &[0, 0, 6000]);
@@ -190,11 +213,12 @@ impl Host<'_> {
 
     fn inject_damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let content_before = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
-        // Damage to the last write looks like a torn write, so an empty write follows those that may be damaged.
+        // Damage to the last write would look like a torn write. So an empty write is added, which the fault spares.
         store.write(&WriteBatch::default())?;
         self.disk.settle();
         let segment_name = self.newest_segment_name();
         let content_after = self.disk.content(&segment_name).unwrap_or_default();
+        // The empty write begins in the aligned block with the first changed byte.
         let unchanged_bytes = content_before
             .iter()
             .zip(&content_after)
@@ -205,6 +229,7 @@ impl Host<'_> {
         Ok(())
     }
 
+    /// Reads random ranges of each partition, and compares them with the model.
     fn read_records(&mut self, store: &mut Store) {
         for _ in 0..8 {
             if let Err(error) = self.run.history.model.try_records(store) {
@@ -216,13 +241,19 @@ impl Host<'_> {
     /// Offers the store a repair with a batch that may be intact, deleted or replaced, as a late reply of another replica does.
     fn offer_random_repair(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let appended_batches = &self.run.history.appended_batches;
-        let chosen = appended_batches.iter().nth(below(&mut self.run.rng, appended_batches.len().max(1)));
-        let Some((&(partition, ..), batch)) = chosen else { return Ok(()) };
+        // The bound of a draw must not be zero.
+        let position = below(&mut self.run.rng, appended_batches.len().max(1));
+        let Some((&(partition, _epoch, _offset), batch)) = appended_batches.iter().nth(position) else {
+            return Ok(());
+        };
         let result = store.upkeep(&Upkeep::Repair { partition, batches: vec![batch.clone()] })?;
         self.run
             .print_event(format_args!("the batch at {} of {partition} is offered: {result:?}", batch.first));
-        let is_repaired = matches!(result, UpkeepResult::Repaired(1..));
-        assert!(!is_repaired || !self.faults.faults_by_file.is_empty(), "an intact store repairs a batch");
+        if let UpkeepResult::Repaired(replaced_count) = result
+            && replaced_count > 0
+        {
+            assert!(!self.faults.faults_by_file.is_empty(), "an intact store repairs a batch");
+        }
         Ok(())
     }
 
@@ -259,19 +290,22 @@ impl Host<'_> {
                 self.faults.worst_severity >= Severity::FailsStart,
                 "the scrub rejects an intact snapshot"
             );
+            // The snapshot in use is saved again. It replaces any newer one that was saved but is not in use yet.
             let model = &mut self.run.history.model;
             model.take_saved();
             store.save(model.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if report.wants_snapshot {
             self.make_durable();
-            self.run.history.install_snapshot(store, 100)?;
+            let state_bytes = 100;
+            self.run.history.install_snapshot(store, state_bytes)?;
         }
         Ok(report.ends_pass)
     }
 
     /// Checks that the scrub does not take a transient failure of the whole disk for damage.
     fn scrub_unreadable_disk(&mut self, store: &mut Store) {
+        // With worse damage, the scrub may rightly report some.
         if self.faults.worst_severity > Severity::FailsReads {
             return;
         }
@@ -291,13 +325,13 @@ impl Host<'_> {
         self.disk.set_disk_faults(original_faults);
     }
 
-    /// Repairs everything, after which the earlier damage explains no error.
+    /// Repairs all that a scrub can find. Afterwards, the repaired damage no longer explains an error.
     fn repair_all(&mut self, store: &mut Store) -> Result<(), StorageError> {
         if self.faults.worst_severity == Severity::Harmless {
             return Ok(());
         }
         self.run.print_event(format_args!("all damage is repaired"));
-        self.disk.limit_free_space(None);
+        self.lift_space_limit();
         for _ in 0..SCRUB_PASS_COUNT {
             self.finish_scrub_pass(store)?;
             // Compact until no work remains.
@@ -305,7 +339,7 @@ impl Host<'_> {
             self.make_durable();
         }
         self.run.history.model.check_records(store);
-        if self.faults.worst_severity <= Severity::FailsStart {
+        if self.faults.worst_severity < Severity::OutlastsScrub {
             self.run.marks.add_if(Mark::Healed, self.faults.worst_severity == Severity::FailsStart);
             self.faults.worst_severity = Severity::Harmless;
         }

@@ -1,7 +1,7 @@
 //! The nodes, their jobs and their network, and the rules for their replies and events.
 
 use core::fmt::Arguments;
-use core::mem::replace;
+use core::mem::{replace, swap, take};
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
@@ -23,7 +23,7 @@ use super::database::UNREADABLE_ERROR;
 use super::disk::Disk;
 use super::host::Host;
 use super::marks::Mark;
-use super::rows::random_command;
+use super::rows::{EMPTY_CHAIN, random_command};
 use crate::components::MarkCounts;
 use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
 use crate::kit::runtime::choice::{below, pick};
@@ -35,23 +35,40 @@ const NETWORK_DELAY_MILLIS: u64 = 10;
 const STORE_TASK_MILLIS: u64 = 2;
 /// Duration of a job that stalls.
 const STALL_MILLIS: u64 = 35_000;
-/// ID of a node that is no member.
 const NON_MEMBER_ID: u64 = 9;
+/// Number of commands that are proposed at the same time.
+const COMMANDS_PER_BURST: u64 = 8;
+const BURST_INTERVAL_MILLIS: u64 = 100;
+
+/// The random commands that [`Cluster::propose_commands`] proposes.
+#[derive(Clone, Copy)]
+pub(super) struct Commands {
+    pub(super) count: u64,
+    /// Approximate maximum size of each command.
+    pub(super) bytes_max: u64,
+}
+
+/// The cluster while a job with a slow read has borrowed it.
+struct LentCluster {
+    cluster: Cluster,
+    /// The violation that the steps during the read have found.
+    violation: Option<String>,
+}
 
 pub(super) struct Cluster {
     pub(super) rng: Stream,
     pub(super) marks: MarkCounts,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, Stored>,
-    /// Percentage of the messages of transfers that meet a fault.
+    /// Percentage of the transfer messages that are lost, forged, truncated, duplicated or replaced.
     pub(super) transfer_fault_percent: u64,
-    /// The step that the world takes in the middle of a slow read. `None` if all jobs are fast.
+    /// The step that the world takes in the middle of a slow read. While it is `None`, no job is slow, stalls or fails.
     pub(super) step_during_read: Option<fn(&mut Cluster)>,
     /// The node that is in the middle of a slow read.
     pub(super) slow_reader: Option<NodeId>,
     /// An earlier disk of some node, with which a fault can replace a database.
     pub(super) stale_disk: Disk,
-    /// The payloads of earlier messages of transfers, which faults replay. The `length` of a parcel encodes its kind.
+    /// The payloads of earlier transfer messages, by the kind of message. Faults replay them.
     payloads_by_kind: SortedMap<u64, Vec<Bytes>>,
     /// The highest index at which the process of each node has answered a query.
     served_indexes: SortedMap<NodeId, LogIndex>,
@@ -79,9 +96,7 @@ impl Cluster {
     pub(super) fn bootstrap(&mut self) {
         self.hosts = Host::random_hosts(&mut self.rng).map(|host| (host.id, host)).into();
         self.heal();
-        let command_count = 40;
-        let bytes_max = 1000;
-        self.propose_commands(command_count, bytes_max);
+        self.propose_commands(Commands { count: 40, bytes_max: 1000 });
         self.run_up_to_millis(3000);
         self.heal();
     }
@@ -91,6 +106,7 @@ impl Cluster {
         self.print_event(format_args!("all faults end"));
         self.transfer_fault_percent = 0;
         self.step_during_read = None;
+        // Any change after this index is a new write.
         let mut last_old_index = LogIndex::default();
         for host in self.hosts.values_mut() {
             host.is_isolated = false;
@@ -110,17 +126,12 @@ impl Cluster {
             }
             let first_new_index =
                 lock(&history).range(last_old_index.next()..).next().map(|(index, _)| *index);
-            match first_new_index {
-                Some(index) if self.served_indexes.values().all(|served_index| *served_index >= index) => {
+            if let Some(new_index) = first_new_index {
+                if self.served_indexes.values().all(|served_index| *served_index >= new_index) {
                     return;
                 }
-                // A new write was applied, but some node does not serve it yet.
-                Some(_) => {}
-                None => {
-                    let command_count = 1;
-                    let bytes_max = 10;
-                    self.propose_commands(command_count, bytes_max);
-                }
+            } else {
+                self.propose_commands(Commands { count: 1, bytes_max: 10 });
             }
             self.run_for(Duration::from_secs(1));
         }
@@ -132,7 +143,8 @@ impl Cluster {
 
     pub(super) fn print_event(&self, text: Arguments<'_>) {
         if self.verbose {
-            println!("{:>7} ms: {text}", self.processes.now.as_nanos() / 1_000_000);
+            let now_millis = self.processes.now.as_nanos() / 1_000_000;
+            println!("{now_millis:>7} ms: {text}");
         }
     }
 
@@ -146,8 +158,10 @@ impl Cluster {
             Ok(node) => node,
             Err(error) => {
                 assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
+                // The disk may have been full, so the next attempt gets unlimited space.
                 host.disk.state().capacity_bytes = None;
-                return self.crash(id);
+                self.crash(id);
+                return;
             }
         };
         self.processes.start(id, NodeMachine::new(node));
@@ -168,18 +182,19 @@ impl Cluster {
         self.hosts.get_mut(&id).expect("one of the three")
     }
 
-    /// Proposes `count` random commands to each leader.
-    pub(super) fn propose_commands(&mut self, count: u64, bytes_max: u64) {
+    /// Proposes random commands to each leader, in bursts.
+    pub(super) fn propose_commands(&mut self, commands: Commands) {
         for id in self.processes.leaders() {
-            for number in 0..count {
-                let command = random_command(&mut self.rng, bytes_max);
-                // The commands arrive in bursts of eight.
-                let delay_millis = number / 8 * 100;
+            for command_number in 0..commands.count {
+                let command = random_command(&mut self.rng, commands.bytes_max);
+                let burst_number = command_number / COMMANDS_PER_BURST;
+                let delay_millis = burst_number * BURST_INTERVAL_MILLIS;
                 self.send_request(id, delay_millis, Request::Propose(Proposal::Command(command)));
             }
         }
     }
 
+    /// Asks a node for the hash chain of its rows, with a stale read.
     pub(super) fn send_query(&mut self, id: NodeId) {
         let delay_millis = 0;
         self.send_request(id, delay_millis, Request::QueryStale { query: "chain".into() });
@@ -198,69 +213,81 @@ impl Cluster {
     pub(super) fn run_up_to_millis(&mut self, millis: u64) {
         self.run_until(Duration::from_millis(millis), |cluster| {
             for host in cluster.hosts.values() {
-                let has_read_spool = core::mem::take(&mut host.disk.state().has_read_spool);
-                if has_read_spool {
-                    return cluster.rng.chance(2, 3);
+                let is_installing = take(&mut host.disk.state().has_read_spool);
+                if is_installing {
+                    let stops_early = cluster.rng.chance(2, 3);
+                    return stops_early;
                 }
             }
             false
         });
     }
 
-    /// Lends the cluster to a job, so that it takes some steps while the job is in the middle of a read.
+    /// Runs a job, and calls `step` a few times in the middle of the job's first read, as if other threads ran meanwhile.
     fn run_job_with_slow_read(&mut self, id: NodeId, job: NodeJob, step: fn(&mut Cluster)) -> NodeInput {
         let disk = self.hosts[&id].disk.clone();
         let step_count = self.rng.between(1, 10);
+        // Slow reads do not nest.
         self.step_during_read = None;
         self.slow_reader = Some(id);
+        // The callback must own the cluster, so a placeholder takes the place of `self` until the job has ended.
         let placeholder = Cluster::new(self.rng.clone(), self.verbose);
-        let shared = Arc::new(Mutex::new((replace(self, placeholder), Ok(()))));
+        let shared =
+            Arc::new(Mutex::new(LentCluster { cluster: replace(self, placeholder), violation: None }));
         let shared_with_job = Arc::clone(&shared);
         disk.state().on_read = Some(Box::new(move || {
-            let (cluster, result_of_steps) = &mut *lock(&shared_with_job);
+            let LentCluster { cluster, violation } = &mut *lock(&shared_with_job);
             cluster.print_event(format_args!("a read of node {id} takes {step_count} steps"));
             // A violation must not unwind through the job, because the node would treat it as a panic of its database.
-            *result_of_steps = caught(|| {
+            let steps_result = caught(|| {
                 for _ in 0..step_count {
                     step(cluster);
                 }
             });
+            *violation = steps_result.err();
         }));
-        let result = job.run();
+        let job_result = job.run();
         disk.state().on_read = None;
-        let (cluster, result_of_steps) = &mut *lock(&shared);
-        core::mem::swap(self, cluster);
+        let LentCluster { cluster, violation } = &mut *lock(&shared);
+        swap(self, cluster);
         self.step_during_read = Some(step);
         self.slow_reader = None;
-        if let Err(violation) = result_of_steps {
+        if let Some(violation) = violation {
             panic!("{violation}");
         }
-        result
+        job_result
     }
 
-    fn send(&mut self, mut from: NodeId, to: &Peer, mut message: Message) {
-        let Some(to) = recipient(to) else {
+    /// Delivers a message. A fault may change the payload or the sender of a transfer message.
+    fn send(&mut self, mut from: NodeId, peer: &Peer, mut message: Message) {
+        let Some(to) = recipient(peer) else {
             assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
             return;
         };
         let is_cut_off = self.hosts[&from].is_isolated || self.hosts[&to].is_isolated;
         if is_cut_off || !self.processes.running.contains_key(&to) {
-            return self.schedule(from, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::unreachable(to)));
+            self.schedule(from, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::unreachable(to)));
+            return;
         }
-        // A parcel without a position belongs to the transfer of a database, not to a Raft snapshot.
+        // A transfer message is encoded as a part of a Raft snapshot. Its snapshot metadata, `parcel`, has no log position, and
+        // has the kind of the message in place of a length.
         if let Message::Transfer(SnapshotMessage::Part { parcel, bytes, .. }) = &mut message
             && parcel.at == Position::default()
         {
-            let earlier_payloads = self.payloads_by_kind.entry(parcel.length).or_default();
+            let message_kind = parcel.length;
+            let earlier_payloads = self.payloads_by_kind.entry(message_kind).or_default();
             earlier_payloads.push(bytes.clone());
-            // A replay uses one of the last 4 or the last 200 payloads of this kind.
-            let replay_start = earlier_payloads.len().saturating_sub(*pick(&mut self.rng, &[4, 200]));
+            let replayable_count = *pick(&mut self.rng, &[4, 200]);
+            let replay_start = earlier_payloads.len().saturating_sub(replayable_count);
             if self.rng.chance(self.transfer_fault_percent, 100) {
                 match self.rng.below(8) {
                     // The message is lost.
                     0 => return,
+                    // The sender is forged.
                     1 => from = NodeId::new(NON_MEMBER_ID).expect("it is not zero"),
+                    // The payload is truncated.
                     2 => bytes.truncate(below(&mut self.rng, bytes.len() + 1)),
+                    // The message arrives twice.
                     3 => {
                         let delay_millis = self.rng.between(10, 30);
                         let duplicate = NodeInput::message(from, message.clone().into());
@@ -274,23 +301,23 @@ impl Cluster {
         self.schedule(to, NETWORK_DELAY_MILLIS, Work::Input(NodeInput::message(from, message.into())));
     }
 
+    /// Checks that the answer to a command or a query is the hash chain at the index of the reply.
     fn check_reply(&mut self, id: NodeId, reply: &Reply) {
         let (Reply::Done { at: Position { index, .. }, answer } | Reply::Answer { applied: index, answer }) =
             reply
         else {
             return;
         };
-        // The hash chain is 0 before the first change.
-        let expected_chain =
-            lock(&self.hosts[&id].history).range(..=index).next_back().map_or(0, |(_, chain)| *chain);
+        let last_recorded_chain =
+            lock(&self.hosts[&id].history).range(..=index).next_back().map(|(_, chain)| *chain);
+        let expected_chain = last_recorded_chain.unwrap_or(EMPTY_CHAIN);
         assert_eq!(
             *answer,
             codec::encode(&Some(expected_chain)),
             "node {id} has wrong rows at index {index}"
         );
-        if matches!(reply, Reply::Answer { .. })
-            && let Some(served_index) = self.served_indexes.get_mut(&id)
-        {
+        let answers_query = matches!(reply, Reply::Answer { .. });
+        if answers_query && let Some(served_index) = self.served_indexes.get_mut(&id) {
             *served_index = (*served_index).max(*index);
         }
     }
@@ -332,8 +359,8 @@ impl Driver for Cluster {
         match output {
             NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
             NodeOutput::Job(job) => {
-                let are_faults_enabled = self.step_during_read.is_some();
-                let is_stalled = are_faults_enabled && self.rng.chance(1, 4000);
+                let are_job_faults_enabled = self.step_during_read.is_some();
+                let is_stalled = are_job_faults_enabled && self.rng.chance(1, 4000);
                 let delay_millis = if is_stalled { STALL_MILLIS } else { self.rng.between(1, 11) };
                 self.schedule(id, delay_millis, Work::Job(job));
             }
@@ -349,10 +376,14 @@ impl Driver for Cluster {
     }
 
     fn run_job(&mut self, id: NodeId, job: NodeJob) -> NodeInput {
-        // A node that lacks its state measures its old rows under the lock of its database. A slow read there would deadlock this thread.
+        // While a node waits for a transfer, its jobs may read under the lock of its database. The steps during a slow read would
+        // need that lock too, and deadlock this thread.
         let may_hold_lock = self.processes.node(id).lacks_state();
-        let Some(step) = self.step_during_read else { return job.run() };
-        // A job on a frozen copy of the state sometimes fails.
+        let Some(step) = self.step_during_read else {
+            // The faults of jobs are disabled.
+            return job.run();
+        };
+        // A job that reads an immutable view of the state sometimes fails.
         if let Some(background_job) = job.observe()
             && background_job.uses_copy()
             && self.rng.chance(1, 200)

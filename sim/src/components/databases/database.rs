@@ -13,13 +13,13 @@ use rivven_cluster::state_machine::{
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::disk::{Disk, Tables};
+use super::disk::{Disk, NO_GROWTH, Tables};
 use super::rows;
 
 /// The error of a read while the disk is unreadable.
 pub(super) const UNREADABLE_ERROR: &str = "a page is unreadable";
 
-/// The hash chain after each change, as the first node has computed it.
+/// The hash chain after each change, by log index. The first node that applies a change records it, and the others compare.
 pub(super) type ChainHistory = Arc<Mutex<SortedMap<LogIndex, u64>>>;
 
 pub(super) struct RowDatabase {
@@ -29,14 +29,14 @@ pub(super) struct RowDatabase {
     pub(super) history: ChainHistory,
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
-    /// Unused bytes that the file of the database has once a command was applied.
+    /// Unused bytes by which the first command enlarges the file of the database.
     pub(super) padding_bytes: usize,
-    /// Counts the open views, each of which holds a clone.
+    /// A reference count of the open views: each holds a clone of this `Arc`.
     pub(super) open_views: Arc<()>,
 }
 
 impl RowDatabase {
-    /// Compares the hash chain with that of other nodes at the same index. Returns the encoded chain, which is a command's answer.
+    /// Compares the hash chain with that of other nodes at the same index. Returns the chain, encoded like the answer to a query.
     fn check_chain(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
         let recorded_chain = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
@@ -67,12 +67,14 @@ impl Database for RowDatabase {
         Ok(self.check_chain())
     }
 
+    /// Records an upgrade to the version in `context`.
     fn raised(&mut self, context: &Context) -> DatabaseResult<()> {
         assert!(self.transaction.rows.summary().version < context.version, "the rows are raised twice");
         self.transaction.rows.update_summary(|summary| summary.version = context.version);
         Ok(())
     }
 
+    /// Counts a forced recovery or a restore.
     fn recovered(&mut self, _context: &Context) -> DatabaseResult<()> {
         self.transaction.rows.update_summary(|summary| summary.recoveries += 1);
         Ok(())
@@ -89,10 +91,13 @@ impl Database for RowDatabase {
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
-        let rows = &mut self.transaction.rows.0;
+        let rows = self.transaction.rows.by_key_mut();
         // Each key is a single byte.
-        assert!(rows.keys().next_back() < key.first(), "rows arrive out of order");
-        rows.insert(key[0], Bytes::copy_from_slice(value));
+        let row_key = key[0];
+        if let Some(last_key) = rows.keys().next_back() {
+            assert!(*last_key < row_key, "rows arrive out of order");
+        }
+        rows.insert(row_key, Bytes::copy_from_slice(value));
         Ok(())
     }
 
@@ -101,15 +106,17 @@ impl Database for RowDatabase {
         Ok(())
     }
 
-    fn install_file(&mut self, file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+    fn install_file(&mut self, received_file: &ReceivedFile<'_>) -> DatabaseResult<()> {
+        // The database holds the only reference if no view is open.
         assert_eq!(Arc::strong_count(&self.open_views), 1, "a file is installed while a view is open");
         let mut disk = self.disk.state();
-        disk.count_change(0)?;
+        disk.count_change(NO_GROWTH)?;
         if disk.ignores_installs {
             return Ok(());
         }
-        let file = disk.files.remove(file.name()).ok_or("the file is missing")?;
+        let file = disk.files.remove(received_file.name()).ok_or("the file is missing")?;
         self.transaction = Tables::default();
+        // The file has the format of `RowView::encoded_file`. An empty file stands for an empty database.
         if let Some((content, checksum)) = file.bytes.split_last_chunk() {
             assert_eq!(xxh3_64(content).to_le_bytes(), *checksum, "a damaged file is installed");
             let (tables, _length) = codec::decode_prefix(content)?;
@@ -119,8 +126,8 @@ impl Database for RowDatabase {
         Ok(())
     }
 
-    fn commit(&mut self, journal: &[JournalChange], must_sync: bool) -> DatabaseResult<()> {
-        for (record_number, record) in journal {
+    fn commit(&mut self, journal_changes: &[JournalChange], must_sync: bool) -> DatabaseResult<()> {
+        for (record_number, record) in journal_changes {
             match record {
                 Some(record) => {
                     self.transaction.journal.insert(*record_number, Bytes::copy_from_slice(record))
@@ -135,17 +142,18 @@ impl Database for RowDatabase {
         Ok(Box::new(RowView {
             tables: Arc::clone(&self.disk.state().committed),
             disk: self.disk.clone(),
-            file: OnceLock::new(),
+            encoded_file: OnceLock::new(),
             _open_view: Arc::clone(&self.open_views),
         }))
     }
 }
 
+/// An immutable view of the tables that were committed when it was opened.
 struct RowView {
     tables: Arc<Tables>,
     disk: Disk,
-    /// The tables encoded as a file, on first use.
-    file: OnceLock<Vec<u8>>,
+    encoded_file: OnceLock<Vec<u8>>,
+    /// Counts this view in [`RowDatabase::open_views`].
     _open_view: Arc<()>,
 }
 
@@ -159,8 +167,9 @@ impl RowView {
         if self.disk.state().is_unreadable { Err(UNREADABLE_ERROR.into()) } else { Ok(()) }
     }
 
-    fn file(&self) -> &[u8] {
-        self.file.get_or_init(|| {
+    /// Returns the database as a file: the encoded tables, the padding, and a checksum of both.
+    fn encoded_file(&self) -> &[u8] {
+        self.encoded_file.get_or_init(|| {
             let mut file = [codec::encode(&*self.tables), vec![0; self.tables.padding_bytes]].concat();
             file.extend(xxh3_64(&file).to_le_bytes());
             file
@@ -169,7 +178,7 @@ impl RowView {
 }
 
 impl View for RowView {
-    /// Returns the hash chain if the rows are whole.
+    /// Answers any query with the hash chain, or with `None` if the rows do not match their checksum.
     fn query(&self, _context: &QueryContext, _query: &[u8]) -> DatabaseResult<Bytes> {
         self.read_page()?;
         let rows = &self.tables.rows;
@@ -177,10 +186,15 @@ impl View for RowView {
     }
 
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()> {
-        let first_key = after.map_or(0, |key| key[0] + 1);
-        for (key, value) in self.tables.rows.0.range(first_key..) {
+        // Each key is a single byte.
+        let first_key = match after {
+            Some(previous_key) => previous_key[0] + 1,
+            None => u8::MIN,
+        };
+        for (key, value) in self.tables.rows.by_key().range(first_key..) {
             self.read_page()?;
-            if !visit(&[*key], value) {
+            let wants_more = visit(&[*key], value);
+            if !wants_more {
                 break;
             }
         }
@@ -188,21 +202,19 @@ impl View for RowView {
     }
 
     fn file_length(&self) -> DatabaseResult<u64> {
-        Ok(to_u64(self.file().len()))
+        Ok(to_u64(self.encoded_file().len()))
     }
 
     fn read_file(&self, offset: u64, buffer: &mut [u8]) -> DatabaseResult<()> {
         self.read_page()?;
-        buffer.copy_from_slice(&self.file()[to_usize(offset)..][..buffer.len()]);
+        let start = to_usize(offset);
+        buffer.copy_from_slice(&self.encoded_file()[start..start + buffer.len()]);
         Ok(())
     }
 
-    fn journal(&self, record_number_min: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
-        Ok(self
-            .tables
-            .journal
-            .range(record_number_min..)
-            .next()
-            .map(|(record_number, record)| (*record_number, record.to_vec())))
+    /// Returns the number and the content of the first journal record from `number_min` on.
+    fn journal(&self, number_min: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
+        let first_record = self.tables.journal.range(number_min..).next();
+        Ok(first_record.map(|(number, record)| (*number, record.to_vec())))
     }
 }

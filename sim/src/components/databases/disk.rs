@@ -1,4 +1,6 @@
-//! The disk of a database: atomic commits and named files, which share their capacity and their power supply.
+//! The disk of a node: a database with atomic commits, and the files beside it. They share its capacity and its power losses.
+//!
+//! A *change* is an operation that modifies or syncs the database or a file. A planned crash comes after a number of changes.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,10 +16,14 @@ use super::rows::Rows;
 /// The *spool*: the file in which a copy of another node's database arrives.
 pub(super) const SPOOL_FILE: &str = "state.copy";
 
+/// The growth in bytes of a change that needs no space.
+pub(super) const NO_GROWTH: usize = 0;
+
 /// The contents of a database.
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Tables {
     pub(super) rows: Rows,
+    /// The library's own records, by their numbers.
     pub(super) journal: SortedMap<u64, Bytes>,
     /// Unused bytes in the file of the database.
     pub(super) padding_bytes: usize,
@@ -25,39 +31,43 @@ pub(super) struct Tables {
 
 impl Tables {
     fn size_bytes(&self) -> usize {
-        self.padding_bytes + self.rows.0.values().chain(self.journal.values()).map(Bytes::len).sum::<usize>()
+        let values = self.rows.by_key().values().chain(self.journal.values());
+        self.padding_bytes + values.map(Bytes::len).sum::<usize>()
     }
 }
 
-/// A file that only grows.
+/// A file that is written sequentially.
 #[derive(Clone, Default)]
 pub(super) struct File {
     pub(super) bytes: Vec<u8>,
+    /// Length of the prefix that survives a power loss.
     synced_length: usize,
 }
 
 #[derive(Default)]
 pub(super) struct DiskState {
+    /// The tables after the last commit, which survive a crash of the process.
     pub(super) committed: Arc<Tables>,
     /// The tables that survive a power loss.
     synced: Arc<Tables>,
     pub(super) files: SortedMap<String, File>,
-    /// Size of the disk in bytes. `None` if it is unlimited.
+    /// `None` if the disk is unlimited.
     pub(super) capacity_bytes: Option<usize>,
     /// Number of changes that succeed before the process crashes. `None` if no crash is planned.
     pub(super) changes_until_crash: Option<u64>,
-    /// Like `changes_until_crash`, but counted from the first read of the spool.
+    /// The value that `changes_until_crash` gets when the installation of a copy begins, unless a crash is already planned.
     pub(super) install_changes_until_crash: Option<u64>,
     /// Whether the spool was read, which means that a copy is being installed.
     pub(super) has_read_spool: bool,
-    /// Whether an operation has failed, so that the node may halt.
+    /// Whether a change has failed, which permits the node to halt.
     pub(super) has_failed: bool,
+    /// Whether reads of the database fail.
     pub(super) is_unreadable: bool,
     /// Whether the next write to a file is corrupted.
     pub(super) corrupts_next_write: bool,
     /// Whether the database stays as it is when it should install a file.
     pub(super) ignores_installs: bool,
-    /// Runs in the middle of the next read of a view, in place of other threads.
+    /// A callback that runs in the middle of the next read of the database. It simulates what other threads do meanwhile.
     pub(super) on_read: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -67,8 +77,10 @@ impl DiskState {
     }
 
     fn free_bytes(&self) -> usize {
-        self.capacity_bytes
-            .map_or(usize::MAX, |capacity_bytes| capacity_bytes.saturating_sub(self.used_bytes()))
+        match self.capacity_bytes {
+            Some(capacity_bytes) => capacity_bytes.saturating_sub(self.used_bytes()),
+            None => usize::MAX,
+        }
     }
 
     /// Replaces the tables durably, without counting a change.
@@ -78,10 +90,11 @@ impl DiskState {
     }
 
     pub(super) fn commit(&mut self, tables: Tables, must_sync: bool) -> io::Result<()> {
-        self.count_change(tables.size_bytes().saturating_sub(self.committed.size_bytes()))?;
+        let growth_bytes = tables.size_bytes().saturating_sub(self.committed.size_bytes());
+        self.count_change(growth_bytes)?;
         self.committed = Arc::new(tables);
         if must_sync {
-            self.count_change(0)?;
+            self.count_change(NO_GROWTH)?;
             self.synced = Arc::clone(&self.committed);
         }
         Ok(())
@@ -89,11 +102,14 @@ impl DiskState {
 
     /// Counts a change toward a planned crash. Fails if the crash is due, or if the disk cannot grow by `growth_bytes`.
     pub(super) fn count_change(&mut self, growth_bytes: usize) -> io::Result<()> {
-        if self.changes_until_crash == Some(0) || growth_bytes > self.free_bytes() {
+        let is_crash_due = self.changes_until_crash == Some(0);
+        if is_crash_due || growth_bytes > self.free_bytes() {
             self.has_failed = true;
             return Err(io::Error::other("the disk is full, or has lost power"));
         }
-        self.changes_until_crash = self.changes_until_crash.map(|remaining| remaining - 1);
+        if let Some(remaining_changes) = &mut self.changes_until_crash {
+            *remaining_changes -= 1;
+        }
         Ok(())
     }
 
@@ -102,6 +118,7 @@ impl DiskState {
     }
 }
 
+/// A handle to a disk. Its clones refer to the same disk.
 #[derive(Clone, Default)]
 pub(super) struct Disk(Arc<Mutex<DiskState>>);
 
@@ -110,11 +127,12 @@ impl Disk {
         lock(&self.0)
     }
 
+    /// Returns a copy of the committed tables.
     pub(super) fn tables(&self) -> Tables {
         Tables::clone(&self.state().committed)
     }
 
-    /// Returns a separate disk with what the next process would find.
+    /// Returns a separate disk with what the next process would find. Of the faults, it keeps only the limited capacity.
     pub(super) fn after_crash(&self, loses_power: bool) -> Disk {
         let state = self.state();
         let mut files = state.files.clone();
@@ -157,19 +175,19 @@ impl Folder for Disk {
     }
 
     fn create(&self, name: &str) -> io::Result<OpenFile> {
-        self.begin_change(0)?.files.insert(name.to_owned(), File::default());
+        self.begin_change(NO_GROWTH)?.files.insert(name.to_owned(), File::default());
         self.open(name)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.begin_change(0)?;
+        let mut state = self.begin_change(NO_GROWTH)?;
         let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.begin_change(0)?.files.remove(name);
+        self.begin_change(NO_GROWTH)?.files.remove(name);
         Ok(())
     }
 
@@ -181,6 +199,7 @@ impl Folder for Disk {
         Some(to_u64(self.state().free_bytes()))
     }
 
+    /// Returns the name of the directory for error messages.
     fn place(&self) -> String {
         "database".to_owned()
     }
@@ -208,27 +227,31 @@ impl FileBytes for OpenFile {
                 state.changes_until_crash = state.install_changes_until_crash;
             }
         }
-        buffer.copy_from_slice(&state.file_mut(&self.name)?.bytes[to_usize(offset)..][..buffer.len()]);
+        let start = to_usize(offset);
+        buffer.copy_from_slice(&state.file_mut(&self.name)?.bytes[start..start + buffer.len()]);
         Ok(())
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        assert!(
-            self.name != SPOOL_FILE || bytes.len() <= self.disk.state().free_bytes(),
-            "a copy fills the disk"
-        );
+        if self.name == SPOOL_FILE {
+            // A node must check the free space before it stores a chunk of a copy.
+            assert!(bytes.len() <= self.disk.state().free_bytes(), "a copy fills the disk");
+        }
         let mut state = self.disk.begin_change(bytes.len())?;
-        let corrupts_next_write = core::mem::take(&mut state.corrupts_next_write);
-        let file = &mut state.file_mut(&self.name)?.bytes;
-        file.resize(to_usize(offset), 0);
-        file.extend_from_slice(bytes);
-        let flipped_bits = if corrupts_next_write { 0b1 } else { 0 };
-        file[to_usize(offset)] ^= flipped_bits;
+        let is_corrupted = core::mem::take(&mut state.corrupts_next_write);
+        let content = &mut state.file_mut(&self.name)?.bytes;
+        let start = to_usize(offset);
+        content.resize(start, 0);
+        content.extend_from_slice(bytes);
+        let first_written_byte = &mut content[start];
+        if is_corrupted {
+            *first_written_byte ^= 1;
+        }
         Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let mut state = self.disk.begin_change(0)?;
+        let mut state = self.disk.begin_change(NO_GROWTH)?;
         let file = state.file_mut(&self.name)?;
         file.synced_length = file.bytes.len();
         Ok(())

@@ -6,7 +6,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMachine as _};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Commands};
 use super::database::ChainHistory;
 use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
@@ -15,8 +15,10 @@ use super::rows::random_command;
 use crate::components::driver::three_node_ids;
 use crate::kit::runtime::choice::{below, pick};
 
-/// Number of the journal record that has the progress of a database.
+/// Number of the journal record that holds the header: the format of the journal and the progress of the database.
 const HEADER_RECORD: u64 = 0;
+/// The file with which a node reserves disk space for its database.
+const RESERVE_FILE: &str = "state.reserve";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -26,21 +28,24 @@ enum Step {
     Isolate,
     /// All disks become readable and unlimited again.
     Repair,
+    /// The node crashes after a few more changes of its disk.
     Crash,
     /// The node crashes while it installs the next copy that it receives.
     CrashInInstall,
     LimitSpace,
-    /// The rate of faults in the messages of transfers changes.
+    /// The rate of faults in transfer messages changes.
     DisturbTransfers,
     FailReads,
     /// The file in which a copy arrives is corrupted.
     DamageSpool,
     DamageDatabase,
+    /// All nodes restart with the next version of the application.
     Upgrade,
-    /// An operator recovers or restores a copy of the host.
+    /// An operator tries a recovery or a restore on a fork of the host.
     Rehearse,
 }
 
+/// The relative frequency of each step.
 const WEIGHTS: [(Step, usize); 13] = [
     (Step::Write, 4),
     (Step::Query, 3),
@@ -65,19 +70,18 @@ pub(super) fn run_step(cluster: &mut Cluster) {
         .iter()
         .find(|(_, process)| process.machine.lacks_state())
         .map(|(id, _)| *id);
-    let vulnerable_node = match fetching_node.or(cluster.slow_reader) {
-        Some(id) if cluster.rng.chance(3, 4) => Some(id),
-        _ => None,
-    };
-    let any_node = *pick(&mut cluster.rng, &three_node_ids());
-    let id = vulnerable_node.unwrap_or(any_node);
-    let steps =
+    let vulnerable_node = fetching_node.or(cluster.slow_reader);
+    let preferred_node =
+        if vulnerable_node.is_some() && cluster.rng.chance(3, 4) { vulnerable_node } else { None };
+    let random_node = *pick(&mut cluster.rng, &three_node_ids());
+    let target = preferred_node.unwrap_or(random_node);
+    let weighted_steps =
         Vec::from_iter(WEIGHTS.into_iter().flat_map(|(step, weight)| core::iter::repeat_n(step, weight)));
     // An isolated node falls behind, and then needs a transfer.
     let provokes_transfer = fetching_node.is_none() && cluster.rng.chance(1, 3);
-    let step = if provokes_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &steps) };
-    cluster.print_event(format_args!("{step:?} at node {id}"));
-    apply_step(cluster, id, step);
+    let step = if provokes_transfer { Step::Isolate } else { *pick(&mut cluster.rng, &weighted_steps) };
+    cluster.print_event(format_args!("{step:?} at node {target}"));
+    apply_step(cluster, target, step);
     for id in three_node_ids() {
         cluster.start(id);
     }
@@ -97,19 +101,18 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Write => {
             let count = rng.between(1, 30);
             let bytes_max = *pick(rng, &[10, 600, 2000]);
-            cluster.propose_commands(count, bytes_max);
+            cluster.propose_commands(Commands { count, bytes_max });
         }
         Step::Query => {
-            for _ in 0..*pick(rng, &[1, 1, 2, 4, 4, 40]) {
+            let query_count = *pick(rng, &[1, 1, 2, 4, 4, 40]);
+            for _ in 0..query_count {
                 cluster.send_query(id);
             }
         }
         Step::Isolate => {
             host.is_isolated = true;
             for _ in 0..2 {
-                let count = 16;
-                let bytes_max = 1500;
-                cluster.propose_commands(count, bytes_max);
+                cluster.propose_commands(Commands { count: 16, bytes_max: 1500 });
                 cluster.run_up_to_millis(1200);
             }
             cluster.host_mut(id).is_isolated = false;
@@ -129,8 +132,8 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::LimitSpace => {
             let free_bytes_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
-            // Another user of the disk takes the reserved space, too.
-            disk.files.remove("state.reserve");
+            // Another program fills the disk, including the space that the node has reserved.
+            disk.files.remove(RESERVE_FILE);
             disk.capacity_bytes = Some(disk.used_bytes() + below(rng, free_bytes_max));
             host.may_lack_state = true;
         }
@@ -138,7 +141,7 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::FailReads => host.disk.state().is_unreadable = true,
         Step::DamageSpool => {
             let mut disk = host.disk.state();
-            // Only rows are checked again while they are installed.
+            // A node verifies a spool of rows again while it installs them, so only such a spool may be damaged after it was written.
             if host.copy_method == CopyMethod::Rows
                 && let Some(file) = disk.files.get_mut(SPOOL_FILE)
             {
@@ -170,7 +173,7 @@ fn damage_first_node(cluster: &mut Cluster) {
         &cluster.stale_disk,
         &mut cluster.rng,
     );
-    // The copy of a file carries a corrupt journal along.
+    // A node that copies the victim's database as a file also copies its damaged journal.
     for host in cluster.hosts.values_mut() {
         if host.copy_method == CopyMethod::File {
             host.may_lack_state = true;
@@ -182,11 +185,11 @@ fn damage_first_node(cluster: &mut Cluster) {
 fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     cluster.print_event(format_args!("an operator works on a copy of node {id}"));
     let Cluster { hosts, rng, marks, stale_disk, .. } = cluster;
-    let host = hosts.get_mut(&id).expect("one of the three").fork(rng);
+    let fork = hosts.get_mut(&id).expect("one of the three").fork(rng);
     if rng.chance(1, 2) {
-        *stale_disk = host.disk.after_power_loss();
+        *stale_disk = fork.disk.after_power_loss();
     }
-    operator::rehearse_recovery(host, rng, marks);
+    operator::rehearse_recovery(fork, rng, marks);
 }
 
 /// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
@@ -197,7 +200,7 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
         // The journal is lost.
         0 => {
             tables.journal.clear();
-            if !tables.rows.0.is_empty() {
+            if !tables.rows.by_key().is_empty() {
                 expected_error = Some(DatabaseError::NotEmpty);
             }
         }
@@ -205,15 +208,19 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
         1 => {
             let unknown_format = 9;
             let checksum = xxh3_64(&[unknown_format]).to_le_bytes();
-            tables.journal.insert(HEADER_RECORD, [&[unknown_format][..], &checksum].concat().into());
+            let mut header = vec![unknown_format];
+            header.extend(checksum);
+            tables.journal.insert(HEADER_RECORD, header.into());
             expected_error = Some(DatabaseError::Format(unknown_format));
         }
+        // The database of another cluster takes its place.
         2 => tables = foreign_tables(host, rng),
+        // One of the last four journal records is corrupted, if the journal is that long.
         3 | 4 => {
-            // One of the last four records is corrupted, if the journal is that long.
             let distance_from_end = 1 + below(rng, 4);
-            if let Some(position) = tables.journal.len().checked_sub(distance_from_end)
-                && let Some(record) = tables.journal.values_mut().nth(position)
+            let record_count = tables.journal.len();
+            if distance_from_end <= record_count
+                && let Some(record) = tables.journal.values_mut().nth(record_count - distance_from_end)
             {
                 *record = Bytes::from_static(b"a corrupt record");
             }
@@ -236,24 +243,35 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
     }
 }
 
-/// Builds the database of another cluster. Once it has restored a snapshot, it must refuse all changes until a node checks it.
+/// Builds the database of another cluster, by calling its state machine without a node.
+///
+/// On the way, it restores a snapshot. After that, the state machine must refuse all commands, because no node has checked
+/// that the rows match the snapshot.
 fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut foreign_host = host.clone();
     foreign_host.disk = Disk::default();
     foreign_host.history = ChainHistory::default();
     let mut machine = foreign_host.open_database().expect("it is new");
-    assert!(machine.restore(&[]).is_err(), "a database that no node has found restores a snapshot");
+    let empty_snapshot = [];
+    assert!(
+        machine.restore(&empty_snapshot).is_err(),
+        "a database that no node has found restores a snapshot"
+    );
+    // A node calls `stored` when it starts, which enables snapshots.
     let snapshot = machine.stored().expect("it is on disk").snapshot();
     let restore_index = rng.between(1, 60);
-    for index in 1..restore_index + 3 {
+    let refused_count = 3;
+    for index in 1..restore_index + refused_count {
         if index == restore_index {
             machine.restore(&snapshot).expect("it is its own");
         }
         let feature_level = 1;
         let context = Context::new(LogIndex::new(index), feature_level);
         let command = random_command(rng, 100);
+        // Taken as a query, the command would not wait for a change.
         assert_eq!(machine.waits_for(&command), None);
-        let is_applied = if index > 1 && rng.chance(1, 8) {
+        let bypasses_journal = index > 1 && rng.chance(1, 8);
+        let is_applied = if bypasses_journal {
             machine.tamper(&context, &command)
         } else {
             machine.try_apply(&context, &command).is_ok()

@@ -13,7 +13,7 @@ use rivven_cluster::time::Instant;
 
 use super::database::{ChainHistory, RowDatabase};
 use super::disk::Disk;
-use super::rows::{InMemoryMachine, Rows};
+use super::rows::{FIRST_VERSION, InMemoryMachine, Rows};
 use crate::components::driver::{self, three_node_ids};
 use crate::kit::runtime::choice::pick;
 
@@ -23,20 +23,21 @@ pub(super) const RESERVE_BYTES: usize = 16_000;
 #[derive(Clone)]
 pub(super) struct Host {
     pub(super) id: NodeId,
-    /// The store of the Raft log.
     pub(super) raft_log: MemoryStorage,
     /// The disk of the database.
     pub(super) disk: Disk,
     pub(super) history: ChainHistory,
-    /// The highest version that the installed binary supports.
+    /// The highest version of the state machine that the installed binary supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
-    /// Whether the database has a directory in which a copy can be spooled.
+    /// Whether the node has a directory for the spool, the file in which a copy of another database arrives.
     pub(super) has_directory: bool,
-    /// Whether a fault excuses the node for having no complete state.
+    /// Whether the database may be incomplete without a violation, because of a fault or the lack of a directory.
     pub(super) may_lack_state: bool,
     pub(super) is_isolated: bool,
+    /// Unused bytes in the file of the database, so that a copy of that file takes many chunks.
     padding_bytes: usize,
+    /// Size up to which the database retains recent changes in its journal.
     journal_bytes: u64,
     /// Bytes per second at which the node fetches a state.
     transfer_rate: u64,
@@ -47,9 +48,10 @@ impl Host {
     /// Draws the hosts of a cluster.
     pub(super) fn random_hosts(rng: &mut Stream) -> [Host; 3] {
         let history = ChainHistory::default();
-        // The chance, in quarters, that a host copies its database as a file instead of row by row.
+        // None, about half or all of the hosts copy their databases as files instead of row by row.
         let file_copy_chance_in_four = *pick(rng, &[0, 0, 0, 2, 4, 4]);
         let padding_bytes = if rng.chance(1, 16) { 1_100_000 } else { *pick(rng, &[0, 70_000, 140_000]) };
+        // Frequent snapshots and no retained log entries force a transfer on a node that lags.
         let limits = Limits {
             retained_entries: 0,
             snapshot_entries: rng.between(8, 40),
@@ -64,7 +66,7 @@ impl Host {
                 raft_log: MemoryStorage::default(),
                 disk: Disk::default(),
                 history: Arc::clone(&history),
-                version_max: 1,
+                version_max: FIRST_VERSION,
                 copy_method: if copies_file { CopyMethod::File } else { CopyMethod::Rows },
                 has_directory,
                 may_lack_state: !has_directory,
@@ -80,13 +82,16 @@ impl Host {
     /// Returns an independent copy of this host as it would be after a crash, with a disk of unlimited size.
     pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
         let mut history = lock(&self.history).clone();
-        // The fork may apply other commands after its commit index.
-        history.split_off(&self.recover_log().hard_state.commit.next());
-        let disk = self.disk.after_crash(rng.chance(1, 2));
+        // After its commit index, the fork may apply other commands than the cluster, so it discards that part of the history.
+        let commit_index = self.recover_log().hard_state.commit;
+        history.split_off(&commit_index.next());
+        let loses_power = rng.chance(1, 2);
+        let disk = self.disk.after_crash(loses_power);
         disk.state().capacity_bytes = None;
         Host { disk, history: Arc::new(Mutex::new(history)), ..self.clone() }
     }
 
+    /// Reads the Raft state that a starting node would find.
     pub(super) fn recover_log(&mut self) -> Durable {
         self.raft_log.recover().expect("memory does not fail")
     }
@@ -95,6 +100,7 @@ impl Host {
         self.raft_log.write(batch).expect("memory does not fail");
     }
 
+    /// Returns the cluster and the node that a backup of this host belongs to.
     pub(super) fn owner(&self) -> Owner {
         Owner { cluster: "databases".parse().expect("a valid name"), node: self.id }
     }
@@ -109,6 +115,7 @@ impl Host {
         InMemoryMachine { rows: Rows::default(), version_max: self.version_max }
     }
 
+    /// Opens the database, and returns the state machine that keeps its state there.
     pub(super) fn open_database(&self) -> Result<Stored, DatabaseError> {
         let database = RowDatabase {
             disk: self.disk.clone(),
@@ -119,23 +126,17 @@ impl Host {
             padding_bytes: self.padding_bytes,
             open_views: Arc::default(),
         };
-        let stored = Stored::open_with_import(
-            database,
-            self.in_memory_machine(),
-            |database, in_memory_machine, version| {
-                assert_eq!(
-                    database.transaction.rows.summary().effective_version(),
-                    version,
-                    "an import lacks its schema"
-                );
-                database.transaction.rows.0.extend(in_memory_machine.rows.0.clone());
-                Ok(())
-            },
-        )?
-        .journal_bytes(self.journal_bytes)
-        .transfer_rate(self.transfer_rate)
-        .reserve_bytes(to_u64(RESERVE_BYTES))
-        .query_timeout(Duration::from_secs(2));
+        let import_rows = |database: &mut RowDatabase, in_memory_machine: &InMemoryMachine, version: u16| {
+            let rows = &mut database.transaction.rows;
+            assert_eq!(rows.summary().effective_version(), version, "an import lacks its schema");
+            rows.by_key_mut().extend(in_memory_machine.rows.by_key().clone());
+            Ok(())
+        };
+        let stored = Stored::open_with_import(database, self.in_memory_machine(), import_rows)?
+            .journal_bytes(self.journal_bytes)
+            .transfer_rate(self.transfer_rate)
+            .reserve_bytes(to_u64(RESERVE_BYTES))
+            .query_timeout(Duration::from_secs(2));
         Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 
@@ -147,6 +148,7 @@ impl Host {
             self.open_database()?,
             now,
         )?;
+        // The calls of the state machine become jobs, which the world can delay.
         node.offload();
         Ok(node)
     }

@@ -1,7 +1,8 @@
 //! Verifies, recovers, backs up and restores a stopped node, and moves a state from memory into its database.
 //!
-//! A node that passes the verification must be able to continue alone, and any other must refuse. A forced recovery leads to
-//! the same rows however often it is interrupted, and so does the restore of a backup.
+//! In a *forced recovery*, one node, the *survivor*, continues as a cluster of its own. A node whose database passes the
+//! verification must be able to do so, and any other must refuse. A forced recovery leads to the same rows however often it is
+//! interrupted, and so does the restore of a backup.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -24,11 +25,16 @@ use super::database::ChainHistory;
 use super::disk::{Disk, Tables};
 use super::host::Host;
 use super::marks::Mark;
-use super::rows::{Summary, random_command};
+use super::rows::{EMPTY_CHAIN, FIRST_VERSION, Summary, random_command};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-/// Checks a forced recovery, a repeated one and a restore. `host` is a [fork](Host::fork), so the cluster is not affected.
+/// The wall clock at every restore. It is later than at any forced recovery.
+const RESTORE_TIME: WallSeconds = WallSeconds(2_000_000);
+
+/// Checks a forced recovery, an interrupted one and a restore, or sometimes the restore of a state in memory instead.
+///
+/// `host` is a [fork](Host::fork), so the cluster is not affected.
 pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
         0 | 1 => return check_import(host, rng, marks),
@@ -41,7 +47,8 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     let mut survivor = host.fork(rng);
     let durable_state = host.recover_log();
     let wall_clock = WallSeconds(*pick(rng, &[0, 1_000_000]));
-    survivor.write_log(&durable_state.survive_at(host.id, wall_clock).expect("it is a member").batch);
+    let forced_recovery = durable_state.survive_at(host.id, wall_clock).expect("it is a member");
+    survivor.write_log(&forced_recovery.batch);
     let mut interrupted_survivor = survivor.fork(rng);
     let recovery_result = complete_recovery(&mut survivor, rng, marks);
     if let Err(error) = verify_database(&durable_state, &mut host.open_database().expect("it has been open"))
@@ -52,7 +59,8 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
             is_refused,
             "the verification says that {error}, but the recovery ends with {recovery_result:?}"
         );
-        return marks.add(Mark::Refused, 1);
+        marks.add(Mark::Refused, 1);
+        return;
     }
     let expected_summary = recovery_result.expect("a verified node can continue alone");
     marks.add(Mark::Recovered, 1);
@@ -66,6 +74,7 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
 
     let mut database = host.open_database().expect("it has been open");
     let backup = back_up(&mut host, &mut database);
+    // The restore overwrites the database as it was before or after the recovery.
     let mut restored_host = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
     restored_host.history = host.history;
     restore(&mut restored_host, &backup, rng);
@@ -88,12 +97,14 @@ fn check_start_needs_database(mut host: Host, rng: &mut Stream) {
             host.write_log(&batch);
         }
     }
-    assert_eq!(host.fork(rng).start_node(rng, Instant::ORIGIN).err(), None);
+    let error_with_database = host.fork(rng).start_node(rng, Instant::ORIGIN).err();
+    assert_eq!(error_with_database, None);
     host.disk = Disk::default();
-    assert_eq!(host.start_node(rng, Instant::ORIGIN).err(), Some(DatabaseError::Gap(StateGap::Empty).into()));
+    let error_without_database = host.start_node(rng, Instant::ORIGIN).err();
+    assert_eq!(error_without_database, Some(DatabaseError::Gap(StateGap::Empty).into()));
 }
 
-/// Completes a forced recovery without writing to the log, and checks the rows.
+/// Starts a survivor or a restored node, which completes its recovery, and checks the rows. The Raft log is not written.
 fn complete_recovery(
     host: &mut Host,
     rng: &mut Stream,
@@ -106,17 +117,18 @@ fn complete_recovery(
     let summary = rows.summary();
     assert!(rows.matches_checksum(), "a survivor continues with incomplete rows");
     assert_eq!(summary.recoveries, 1, "the database learns of a recovery once");
-    let log_version = node.rules_in_force().map_or(1, |rules| rules.version);
+    let log_version = node.rules_in_force().map_or(FIRST_VERSION, |active_rules| active_rules.version);
     assert_eq!(
         summary.effective_version(),
         log_version,
         "the rows of a survivor have another version than its log"
     );
     let mut outputs = core::iter::from_fn(|| node.poll());
+    // With this event, a survivor reports that it continues with rows that are older or newer than its log.
     if outputs.any(|output| matches!(output, Output::Event(Event::DatabaseAdopted { .. }))) {
         marks.add(Mark::Adopted, 1);
-    } else {
-        assert!(Some(summary.index) >= last_change_index, "a survivor loses commands without reporting it");
+    } else if let Some(last_change_index) = last_change_index {
+        assert!(summary.index >= last_change_index, "a survivor loses commands without reporting it");
     }
     Ok(summary)
 }
@@ -135,10 +147,12 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     if restores_during_query {
         host.disk = Disk::default();
     }
+    // The clone shares the disk of `host`, but has its own settings.
     let mut first_attempt = host.clone();
     match rng.below(7) {
-        // The process crashes, the disk is too small, or a write is corrupted.
+        // The process crashes.
         0 => first_attempt.disk.state().changes_until_crash = Some(rng.below(10)),
+        // The disk may be too small.
         1 => first_attempt.disk.state().capacity_bytes = Some(below(rng, 3 * backup.len())),
         2 => first_attempt.disk.state().corrupts_next_write = true,
         // The database is empty, and ignores the file that it should install.
@@ -151,6 +165,7 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
             first_attempt.has_directory = false;
             first_attempt.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
         }
+        // There is no fault.
         _ => {}
     }
     let first_result = if restores_during_query {
@@ -175,23 +190,27 @@ fn restore_during_query(host: &Host, backup: &[u8]) -> Result<MemoryStorage, Bac
     let mut database = host.open_database()?;
     let owner = host.owner();
     let owned_backup = backup.to_vec();
-    let query = database.freeze_query(&QueryContext::default(), &[]).expect("queries run on views");
+    let empty_query = [];
+    let frozen_query =
+        database.freeze_query(&QueryContext::default(), &empty_query).expect("queries run on views");
     let (sender, receiver) = mpsc::channel();
     host.disk.state().on_read = Some(Box::new(move || {
         sender.send(restore_into(&mut database, &owner, &owned_backup)).expect("the operator waits");
     }));
-    let empty_chain = 0_u64;
-    assert_eq!(query.write(), codec::encode(&Some(empty_chain)), "a restore changes an open view");
+    // `write` runs the query, whose read of a page calls `on_read`.
+    let answer = frozen_query.write();
+    assert_eq!(answer, codec::encode(&Some(EMPTY_CHAIN)), "a restore changes an open view");
     receiver.try_recv().expect("the query has read a page")
 }
 
+/// Restores a backup into a state machine, and returns the new Raft log.
 fn restore_into(
     machine: &mut impl StateMachine,
     owner: &Owner,
     backup: &[u8],
 ) -> Result<MemoryStorage, BackupError> {
     let mut log = MemoryStorage::default();
-    Backup::open(backup, owner)?.at(WallSeconds(2_000_000)).for_machine(machine)?.restore(&mut log)?;
+    Backup::open(backup, owner)?.at(RESTORE_TIME).for_machine(machine)?.restore(&mut log)?;
     Ok(log)
 }
 
@@ -206,7 +225,8 @@ fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     host.disk.state().changes_until_crash = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
-            assert!(host.disk.after_power_loss().tables().rows.0.is_empty(), "a restore keeps later rows")
+            let durable_rows = host.disk.after_power_loss().tables().rows;
+            assert!(durable_rows.by_key().is_empty(), "a restore keeps later rows");
         }
         Err(error) => assert!(host.disk.state().has_failed, "a restore without faults fails: {error}"),
     }
@@ -218,6 +238,7 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let mut in_memory_machine = run_single_node_cluster(&mut host, initial_machine, rng);
     let backup = back_up(&mut host, &mut in_memory_machine);
     if host.copy_method == CopyMethod::File {
+        // A database that is copied as a file must refuse an import unless it is empty.
         let previous_rows = host.disk.tables().rows;
         let keeps_rows = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
         assert!(keeps_rows || host.may_lack_state, "an import replaces a file that has a state");
@@ -234,10 +255,11 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     marks.add(Mark::Imported, 1);
 }
 
-/// Replaces the log by that of a new cluster of one node, and returns its last state.
+/// Replaces the Raft log of the host by that of a new cluster of one node. Returns the state machine after some random commands.
 fn run_single_node_cluster<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Stream) -> M {
     host.raft_log = MemoryStorage::default();
     host.history = ChainHistory::default();
+    // A node with an empty log cannot be the survivor of a forced recovery.
     assert_eq!(host.recover_log().survive(host.id), Err(StartError::NoMember));
     let config = Config { peers: BTreeSet::new(), ..host.config() };
     let mut now = Instant::ORIGIN;

@@ -1,4 +1,4 @@
-//! Rows that prove their own history, and the state machine that keeps them in memory.
+//! Rows that include their own checksum and a hash chain over their changes, and a state machine that keeps them in memory.
 
 use core::time::Duration;
 
@@ -13,73 +13,96 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Key of the row with the summary.
+/// Key of the row that holds the [`Summary`].
 const SUMMARY_KEY: u8 = 0;
+/// The lowest key that a command can write.
+const FIRST_DATA_KEY: u8 = SUMMARY_KEY + 1;
 /// All keys are below this one.
 const KEY_END: u8 = 60;
 /// A write to a key below this one sets the timer.
 const TIMER_KEY_END: u8 = 4;
+const TIMER_DELAY: Duration = Duration::from_millis(300);
+/// The hash chain before the first change.
+pub(super) const EMPTY_CHAIN: u64 = 0;
+/// The version of the state machine before any upgrade.
+pub(super) const FIRST_VERSION: u16 = 1;
 
-/// Draws a command. It becomes the value of the row that its first byte selects.
-pub(super) fn random_command(rng: &mut Stream, bytes_max: u64) -> Bytes {
+/// Draws a command of eight random bytes and some filler. It becomes the value of the row that its first byte selects.
+pub(super) fn random_command(rng: &mut Stream, filler_bytes_max: u64) -> Bytes {
     let mut command = rng.draw().to_le_bytes().to_vec();
-    command.resize(command.len() + to_usize(rng.below(bytes_max)), 1);
+    let filler_bytes = to_usize(rng.below(filler_bytes_max));
+    command.extend(core::iter::repeat_n(1, filler_bytes));
     command.into()
 }
 
+/// Returns the name and the supported versions of the state machine. It can take over a cluster that has run the key-value store.
 pub(super) fn rules(version_max: u16) -> Rules {
-    Rules::new("rows", 1..=version_max).formerly(KeyValue::NAME)
+    Rules::new("rows", FIRST_VERSION..=version_max).formerly(KeyValue::NAME)
 }
 
+/// The content of the row that describes all other rows.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(super) struct Summary {
-    /// Index of the last command or timer.
+    /// Log index of the last change: a command, or an expiry of the timer.
     pub(super) index: LogIndex,
-    /// Hash chain over all commands and timers.
+    /// Hash chain over all changes.
     pub(super) chain: u64,
-    /// The version to which the rows were last raised, or 0.
+    /// The version of the last upgrade, or 0 if there was none.
     pub(super) version: u16,
     /// Number of forced recoveries and restores.
     pub(super) recoveries: u64,
     /// Cluster time at which the timer fires, if it is set.
     pub(super) deadline: Option<Duration>,
-    /// Checksum of the other rows.
+    /// XOR of the hashes of the other rows.
     checksum: u64,
 }
 
 impl Summary {
-    /// Returns the version of the rows. Those that were never raised have version 1.
+    /// Returns the version of the rows, even if they were never upgraded.
     pub(super) fn effective_version(&self) -> u16 {
-        self.version.max(1)
+        if self.version == 0 { FIRST_VERSION } else { self.version }
     }
 }
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
-pub(super) struct Rows(pub(super) SortedMap<u8, Bytes>);
+pub(super) struct Rows(SortedMap<u8, Bytes>);
 
 impl Rows {
+    /// Returns the values of all rows, including the summary.
+    pub(super) fn by_key(&self) -> &SortedMap<u8, Bytes> {
+        &self.0
+    }
+
+    pub(super) fn by_key_mut(&mut self) -> &mut SortedMap<u8, Bytes> {
+        &mut self.0
+    }
+
     pub(super) fn summary(&self) -> Summary {
-        self.0
-            .get(&SUMMARY_KEY)
-            .map(|row| codec::decode(row).expect("the summary is intact"))
-            .unwrap_or_default()
+        match self.by_key().get(&SUMMARY_KEY) {
+            Some(value) => codec::decode(value).expect("the summary is intact"),
+            None => Summary::default(),
+        }
     }
 
     /// Returns whether the rows match the checksum in their summary.
     pub(super) fn matches_checksum(&self) -> bool {
-        let hashes = self.0.range(SUMMARY_KEY + 1..).map(|(key, value)| hash_row(*key, value));
-        hashes.fold(0, |checksum, row_hash| checksum ^ row_hash) == self.summary().checksum
+        let mut checksum = 0;
+        for (key, value) in self.by_key().range(FIRST_DATA_KEY..) {
+            checksum ^= hash_row(*key, value);
+        }
+        checksum == self.summary().checksum
     }
 
     pub(super) fn update_summary(&mut self, change: impl FnOnce(&mut Summary)) {
         let mut summary = self.summary();
         change(&mut summary);
-        self.0.insert(SUMMARY_KEY, codec::encode(&summary).into());
+        self.by_key_mut().insert(SUMMARY_KEY, codec::encode(&summary).into());
     }
 
     pub(super) fn apply_command(&mut self, context: &Context, command: &[u8]) {
-        let key = (command[0] % KEY_END).max(SUMMARY_KEY + 1);
-        let previous_value = self.0.insert(key, Bytes::copy_from_slice(command));
+        // No command may overwrite the summary.
+        let key = (command[0] % KEY_END).max(FIRST_DATA_KEY);
+        let previous_value = self.by_key_mut().insert(key, Bytes::copy_from_slice(command));
         self.update_summary(|summary| {
             summary.index = context.index;
             summary.chain = xxh3_64_with_seed(command, summary.chain);
@@ -88,13 +111,13 @@ impl Rows {
             }
             summary.checksum ^= hash_row(key, command);
             if key < TIMER_KEY_END {
-                summary.deadline = Some(context.time + Duration::from_millis(300));
+                summary.deadline = Some(context.time + TIMER_DELAY);
             }
         });
     }
 
     pub(super) fn fire_timer(&mut self, context: &Context) {
-        // The timer writes the first key that does not set it again.
+        // The expiry acts as a command of one byte, which selects the first key that does not set the timer again.
         self.apply_command(context, &[TIMER_KEY_END]);
         self.update_summary(|summary| summary.deadline = None);
     }
@@ -126,6 +149,7 @@ impl StateMachine for InMemoryMachine {
         Bytes::new()
     }
 
+    /// Records an upgrade to the version in `context`.
     fn raised(&mut self, context: &Context) {
         self.rows.update_summary(|summary| summary.version = context.version);
     }
