@@ -37,7 +37,7 @@
 //!
 //! * New variants and fields come last, and none is ever removed or reordered.
 //! * Up to feature level 4, a node passes a request that it does not know to its state machine. So information that is
-//! needed during an upgrade must be a new field in the reply to an existing request.
+//!   needed during an upgrade must be a new field in the reply to an existing request.
 //! * An addition that enters the log or a snapshot, or that a peer must not drop, also needs a feature level.
 //!
 //! # The other carriers
