@@ -1,4 +1,4 @@
-//! The one loop of the component worlds that run whole nodes.
+//! The event loop that all component worlds with whole nodes share.
 //!
 //! ```text
 //!   queue of a process ─► turn: due inputs, tasks and jobs; timers ─► outputs ─► the world: its network, disks and rules
@@ -6,8 +6,9 @@
 //!          └─────────────────────────────── schedule ◄───────────────────────────────┘
 //! ```
 //!
-//! It drives a [`NodeMachine`] as the production driver does, and checks that each request has at most one reply. A world
-//! supplies the rest.
+//! It drives a [`NodeMachine`] as the production driver does, and checks that each request has at most one reply. In a
+//! *turn*, a process handles the inputs that are due, fires its timers, and emits its outputs. A world implements [`Driver`]
+//! to supply the network, the disks and its own checks.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -32,34 +33,46 @@ const WALL_CLOCK_START: WallSeconds = WallSeconds(1_800_000_000);
 /// Something that a process has to do.
 pub(super) enum Work {
     Input(NodeInput),
+    /// An operation on the node's store. Its result becomes an input.
     Task(StoreTask),
+    /// Work that production runs on another thread. Its result becomes an input.
     Job(NodeJob),
 }
 
-/// The running process of a host.
+/// The running process of a host. `M` is the state machine of the application.
 pub(super) struct Process<M> {
     pub(super) machine: NodeMachine<M>,
-    /// Time until which it works or is paused.
+    /// Time before which the process takes no turn, because it is working or paused.
     pub(super) busy_until: Instant,
-    /// Distinguishes it from the earlier processes of its host.
+    /// Distinguishes the process from earlier ones on the same host.
     process_id: u64,
+    /// The work of the process, by the time in nanoseconds at which it is due.
     queue: Queue<Work>,
     /// IDs of the requests that the node has yet to reply to.
     pub(super) pending_requests: BTreeSet<RequestId>,
 }
 
-/// The clock and the processes of a world.
+/// The next turn of a host's process. Turns are ordered by their time.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Turn<H> {
+    due_at: Instant,
+    host: H,
+}
+
+/// The clock and the processes of a world. `H` identifies a host.
 pub(super) struct Processes<H, M> {
     pub(super) now: Instant,
     pub(super) running: SortedMap<H, Process<M>>,
     pub(super) last_request_id: RequestId,
-    /// Number of processes that were started, which gives each its incarnation.
+    /// Number of processes that were started, which gives each its ID.
     start_count: u64,
 }
 
-/// A world of whole nodes.
+/// A world of whole nodes. It carries out their outputs, and the provided methods run the event loop.
 pub(super) trait Driver {
+    /// The ID of a host.
     type Host: Copy + Ord;
+    /// The state machine of the application.
     type Machine: StateMachine;
 
     fn processes(&mut self) -> &mut Processes<Self::Host, Self::Machine>;
@@ -73,6 +86,7 @@ pub(super) trait Driver {
         job.run()
     }
 
+    /// Returns the next output of a node, or `None` if it has none or is not running.
     fn poll(&mut self, host: Self::Host) -> Option<NodeOutput> {
         self.processes().running.get_mut(&host)?.machine.poll()
     }
@@ -86,6 +100,7 @@ pub(super) trait Driver {
         self.drain(host);
     }
 
+    /// Carries out all outputs of a node.
     fn drain(&mut self, host: Self::Host) {
         while let Some(output) = self.poll(host) {
             let processes = self.processes();
@@ -116,7 +131,9 @@ pub(super) trait Driver {
                 Work::Job(job) => self.run_job(host, job),
             };
             // A world may let time pass during a job, so the process may have ended or restarted.
-            if self.processes().running.get(&host).is_none_or(|process| process.process_id != process_id) {
+            let is_still_running =
+                self.processes().running.get(&host).is_some_and(|process| process.process_id == process_id);
+            if !is_still_running {
                 return;
             }
             self.processes().handle(host, input);
@@ -133,11 +150,12 @@ pub(super) trait Driver {
         let deadline = self.processes().now + timeout;
         while !condition(self) {
             let processes = self.processes();
-            if let Some((turn_at, host)) = processes.next_turn()
-                && turn_at <= deadline
+            // The clock never runs backwards, although a turn can be overdue, and a job can let time pass beyond the deadline.
+            if let Some(turn) = processes.next_turn()
+                && turn.due_at <= deadline
             {
-                processes.now = processes.now.max(turn_at);
-                self.run_turn(host);
+                processes.now = processes.now.max(turn.due_at);
+                self.run_turn(turn.host);
             } else {
                 processes.now = processes.now.max(deadline);
                 return false;
@@ -152,10 +170,11 @@ pub(super) trait Driver {
 }
 
 impl<M: StateMachine> Process<M> {
-    /// Returns when queued work or a timer is due and the process is free, or `None` if it has neither.
+    /// Returns the time of the next turn, or `None` if the process has neither queued work nor a timer.
     fn next_turn_at(&self) -> Option<Instant> {
         let work_at = self.queue.next_at().map(Instant::from_nanos);
-        let due_at = [work_at, self.machine.deadline()].into_iter().flatten().min()?;
+        let timer_at = self.machine.deadline();
+        let due_at = [work_at, timer_at].into_iter().flatten().min()?;
         Some(due_at.max(self.busy_until))
     }
 }
@@ -196,7 +215,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         self.node(host).indexes().map(|indexes| indexes.applied).unwrap_or_default()
     }
 
-    /// Returns the hosts whose nodes lead, and have committed an entry in their terms.
+    /// Returns the hosts whose nodes are Raft leaders and have committed an entry in their terms. Some may be deposed already.
     pub(super) fn leaders(&self) -> Vec<H> {
         let leaders = self.running.iter().filter(|(_, process)| process.machine.has_committed_in_its_term());
         leaders.map(|(host, _)| *host).collect()
@@ -220,7 +239,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
         NodeInput::request(self.last_request_id, from, request.into())
     }
 
-    /// Passes an input to a node, if it runs, without draining it.
+    /// Passes an input to a node, if it is running. Its outputs are not carried out yet.
     pub(super) fn handle(&mut self, host: H, input: NodeInput) {
         if let Some(process) = self.running.get_mut(&host) {
             process.machine.handle(self.now, input);
@@ -235,20 +254,24 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     fn take_due_work(&mut self, host: H) -> Option<Work> {
-        let now = self.now.as_nanos();
+        let now_nanos = self.now.as_nanos();
         let queue = &mut self.process_mut(host).queue;
-        let is_due = queue.next_at().is_some_and(|due_at| due_at <= now);
+        let is_due = queue.next_at().is_some_and(|due_nanos| due_nanos <= now_nanos);
         if is_due { queue.pop().map(|(_, work)| work) } else { None }
     }
 
-    /// Returns the time and the host of the earliest turn.
-    fn next_turn(&self) -> Option<(Instant, H)> {
-        self.running.iter().filter_map(|(host, process)| Some((process.next_turn_at()?, *host))).min()
+    /// Returns the earliest turn of any process.
+    fn next_turn(&self) -> Option<Turn<H>> {
+        let turns = self
+            .running
+            .iter()
+            .filter_map(|(&host, process)| process.next_turn_at().map(|due_at| Turn { due_at, host }));
+        turns.min()
     }
 }
 
 impl<M: StateMachine> Processes<NodeId, M> {
-    /// Connects the new process of one of the three nodes. Its peers learn that the previous process is gone.
+    /// Connects the new process of one of the [`three_node_ids`]. Its peers learn that the previous process is gone.
     pub(super) fn connect(&mut self, node: NodeId) {
         for peer in peers(node) {
             self.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
@@ -275,7 +298,7 @@ pub(super) fn address(node: NodeId) -> PeerName {
     format!("node{node}:9093").parse().expect("a host and a port")
 }
 
-/// Returns which of the three nodes a peer is.
+/// Returns the one of the three nodes that has the ID or the address of a peer.
 pub(super) fn recipient(peer: &Peer) -> Option<NodeId> {
     three_node_ids().into_iter().find(|node| match peer {
         Peer::Node(id) => id == node,

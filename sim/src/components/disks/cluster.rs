@@ -28,7 +28,7 @@ const LARGE_DISK_SEGMENTS: u64 = 1000;
 /// Time that a message, a task of a store or a job takes.
 const LATENCY: Duration = Duration::from_millis(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which a fenced node is evacuated.
+/// Time after which the controller moves the replicas of a fenced node to other nodes.
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(4);
 
 pub(super) struct Host {
@@ -39,13 +39,21 @@ pub(super) struct Host {
     store: Option<SegmentStorage<SimFolder>>,
 }
 
+/// One direction of the connection between two nodes.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Link {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+}
+
 pub(super) struct Cluster {
     pub(super) rng: Stream,
     pub(super) hosts: SortedMap<NodeId, Host>,
     pub(super) processes: Processes<NodeId, KeyValue>,
-    /// Links that carry no records, each from its first node to its second.
-    pub(super) cut_links: BTreeSet<(NodeId, NodeId)>,
+    /// Links that lose the messages that replicate records. Raft and the other protocols still pass.
+    pub(super) cut_links: BTreeSet<Link>,
     pub(super) checker: Checker,
+    /// The replies that [`Cluster::call_node`] has not taken yet.
     replies: SortedMap<RequestId, Reply>,
     verbose: bool,
 }
@@ -53,9 +61,10 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(mut rng: Stream, verbose: bool) -> Cluster {
         let rack_count = *pick(&mut rng, &[0, 2, 3, 3]);
+        let node_count = rng.between(3, 7);
         let mut hosts = SortedMap::new();
-        for number in 1..=rng.between(3, 7) {
-            // The first node holds all records of a restored topic.
+        for number in 1..=node_count {
+            // The first node needs a large disk, because `imitate_restore` puts a whole topic on it.
             let segment_count = if number == 1 {
                 LARGE_DISK_SEGMENTS
             } else {
@@ -106,15 +115,18 @@ impl Cluster {
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
+        // No client forges log records here, so the salt of the store's checksums need not be random.
         let salt = node.value();
         let store =
-            SegmentStorage::resume_sized(host.folder.attach(), &owner, salt, SEGMENT_BYTES, |_progress| {});
-        let durable = host.store.insert(store.expect("a sound disk")).recover().expect("a sound disk");
+            SegmentStorage::resume_sized(host.folder.attach(), &owner, salt, SEGMENT_BYTES, |_progress| {})
+                .expect("a sound disk");
+        let durable_state = host.store.insert(store).recover().expect("a sound disk");
         let seed = Seed::new(self.rng.draw());
-        let machine = NodeMachine::start(config, seed, durable, KeyValue::default(), self.processes.now);
+        let machine =
+            NodeMachine::start(config, seed, durable_state, KeyValue::default(), self.processes.now);
         self.processes.start(node, machine.expect("a valid configuration"));
         // The new process connects to its peers, which learn that the previous process is gone.
-        for peer in self.node_ids().into_iter().filter(|peer| *peer != node) {
+        for peer in self.peers(node) {
             self.processes.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
         }
@@ -133,17 +145,23 @@ impl Cluster {
             return None;
         }
         let input = self.processes.register_request(node, Caller::Operator, request);
-        let id = self.processes.last_request_id;
+        let request_id = self.processes.last_request_id;
         self.handle_and_drain(node, input);
-        self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&id));
-        self.replies.remove(&id)
+        self.run_until(Duration::from_secs(2), |cluster| cluster.replies.contains_key(&request_id));
+        self.replies.remove(&request_id)
+    }
+
+    fn peers(&self, node: NodeId) -> Vec<NodeId> {
+        self.hosts.keys().copied().filter(|peer| *peer != node).collect()
     }
 
     fn config(&self, node: NodeId) -> Config {
-        let peers = self.node_ids().into_iter().filter(|peer| *peer != node).map(address).collect();
-        let mut config = Config::new(node, address(node), peers);
+        let peer_addresses = self.peers(node).into_iter().map(address).collect();
+        let mut config = Config::new(node, address(node), peer_addresses);
+        // The nodes bootstrap the cluster at once.
         config.limits.founding_delay = Duration::ZERO;
         config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
+        // The controller's timeouts are short, so that a run sees it fence nodes and cancel stuck moves.
         let settings = Settings {
             beat_interval: HEARTBEAT_INTERVAL,
             fence_delay: HEARTBEAT_INTERVAL * 3,
@@ -156,15 +174,18 @@ impl Cluster {
         };
         let mut partitioning =
             Partitioning { rack: self.hosts[&node].rack.clone(), settings, ..Partitioning::default() };
-        partitioning.replicas.replica.lag_max = Duration::from_secs(1);
-        partitioning.replicas.tail_bytes = 0;
-        partitioning.replicas.answer_bytes = 4096;
+        let replication = &mut partitioning.replicas;
+        replication.replica.lag_max = Duration::from_secs(1);
+        // Without a cache of recent records and with small fetch responses, a new replica needs many reads to catch up.
+        replication.tail_bytes = 0;
+        replication.answer_bytes = 4096;
         config.partitioning = Some(partitioning);
         config
     }
 
-    fn recipient(&self, to: &Peer) -> Option<NodeId> {
-        self.hosts.keys().copied().find(|node| match to {
+    /// Returns the node that has the ID or the address of a peer.
+    fn resolve(&self, peer: &Peer) -> Option<NodeId> {
+        self.hosts.keys().copied().find(|node| match peer {
             Peer::Node(id) => id == node,
             Peer::Address(name) => *name == address(*node),
         })
@@ -183,11 +204,12 @@ impl Driver for Cluster {
     fn handle_output(&mut self, node: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
-                let is_cut = |to| message.lane() == Lane::Records && self.cut_links.contains(&(node, to));
-                if let Some(to) = self.recipient(&to)
-                    && !is_cut(to)
-                {
-                    self.processes.schedule(to, LATENCY, Work::Input(NodeInput::message(node, message)));
+                let Some(recipient) = self.resolve(&to) else { return };
+                let link = Link { from: node, to: recipient };
+                let is_lost = message.lane() == Lane::Records && self.cut_links.contains(&link);
+                if !is_lost {
+                    let input = NodeInput::message(node, message);
+                    self.processes.schedule(recipient, LATENCY, Work::Input(input));
                 }
             }
             NodeOutput::Store(task) => self.processes.schedule(node, LATENCY, Work::Task(task)),
@@ -195,8 +217,9 @@ impl Driver for Cluster {
             NodeOutput::Reply { id, reply } => {
                 self.replies.insert(id, reply.into());
             }
-            NodeOutput::Event(Event::Metadata { at, .. }) => {
-                for change in self.checker.observe_metadata(at, self.processes.node(node).metadata()) {
+            NodeOutput::Event(Event::Metadata { at: log_index, .. }) => {
+                let metadata = self.processes.node(node).metadata();
+                for change in self.checker.observe_metadata(log_index, metadata) {
                     self.print_event(format_args!("{change}"));
                 }
             }
@@ -208,11 +231,12 @@ impl Driver for Cluster {
     fn run_task(&mut self, node: NodeId, task: StoreTask) -> NodeInput {
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let input = task.run(host.store.as_mut().expect("a process has a store"));
+        // The disk completes its operations at once, so no stop interrupts them.
         host.folder.settle();
         input
     }
 
-    fn end_turn(&mut self, node: NodeId, _: u32) {
+    fn end_turn(&mut self, node: NodeId, _input_count: u32) {
         let is_full = self.processes.node(node).accepts_only_deletions();
         let has_changed = self.checker.observe_disk(node, is_full);
         if has_changed {

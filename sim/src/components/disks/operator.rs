@@ -1,4 +1,6 @@
-//! Draws what happens to the cluster, and then checks that it settles.
+//! Draws faults and operator commands, and then checks that the cluster settles: all replicas are placed and in sync.
+//!
+//! A *move* is a reassignment of a partition's replicas.
 
 use std::time::Duration;
 
@@ -15,8 +17,9 @@ use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::primitives::{saturating_u32, to_u64, to_usize};
 use rivven_cluster::session::Proposal;
 
-use super::cluster::{Cluster, REPLACE_AFTER, SEGMENT_BYTES};
+use super::cluster::{Cluster, Link, REPLACE_AFTER, SEGMENT_BYTES};
 use super::marks::Mark;
+use super::rules::replicas_before_move;
 use crate::cluster::checkers::placement::misplacement;
 use crate::cluster::workload::admin;
 use crate::components::driver::Driver as _;
@@ -29,11 +32,16 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 /// Time after which the controller knows of a record, and a node of the space that it occupies.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(2500);
-/// Number of segments that a disk needs besides its records: the reserve, the current and the next one, deleted data and Raft.
+/// Number of segments that a disk needs besides its records: for its reserved space, the active and the next segment,
+/// deleted data and the Raft log.
 const OVERHEAD_SEGMENTS: u64 = 10;
+const RECORDS_PER_FILL: u32 = 16;
+/// The byte that the value of each record repeats.
+const FILLER_BYTE: u8 = 7;
 
 pub(super) fn operate(cluster: &mut Cluster) {
     start_all(cluster);
+    // The cluster has formed once it has also raised its feature level to the highest one.
     let is_formed = |cluster: &mut Cluster| {
         are_all_active(cluster) && cluster.metadata().feature_level() == FEATURE_LEVEL
     };
@@ -50,11 +58,7 @@ pub(super) fn operate(cluster: &mut Cluster) {
             6 | 7 => start_all(cluster),
             8 => change_replication_factor(cluster),
             9 => toggle_draining(cluster, node),
-            10 => {
-                let sender = random_node(cluster);
-                cluster.print_event(format_args!("no records pass from node {sender} to node {node}"));
-                cluster.cut_links.insert((sender, node));
-            }
+            10 => cut_link_to(cluster, node),
             _ => rebalance_or_delete(cluster),
         }
         let delay = *pick(&mut cluster.rng, &[Duration::ZERO, Duration::from_secs(1), REPLACE_AFTER * 2]);
@@ -69,6 +73,7 @@ fn start_all(cluster: &mut Cluster) {
     }
 }
 
+/// Stops a node, and all other nodes in its rack.
 fn stop_rack(cluster: &mut Cluster, chosen_node: NodeId) {
     let rack = cluster.hosts[&chosen_node].rack.clone();
     for node in cluster.node_ids() {
@@ -79,6 +84,12 @@ fn stop_rack(cluster: &mut Cluster, chosen_node: NodeId) {
     }
 }
 
+fn cut_link_to(cluster: &mut Cluster, recipient: NodeId) {
+    let sender = random_node(cluster);
+    cluster.print_event(format_args!("no records pass from node {sender} to node {recipient}"));
+    cluster.cut_links.insert(Link { from: sender, to: recipient });
+}
+
 fn random_node(cluster: &mut Cluster) -> NodeId {
     let nodes = cluster.node_ids();
     *pick(&mut cluster.rng, &nodes)
@@ -86,12 +97,12 @@ fn random_node(cluster: &mut Cluster) -> NodeId {
 
 fn random_topic(cluster: &mut Cluster) -> Option<TopicId> {
     let topics: Vec<TopicId> = cluster.metadata().topics().map(|(id, _)| id).collect();
-    // The draw is made even if there is no topic.
+    // The bound of a draw must not be zero.
     let position = below(&mut cluster.rng, topics.len().max(1));
     topics.get(position).copied()
 }
 
-/// Sends a request to the leader, if there is one.
+/// Sends a request to the Raft leader, if there is one, and ignores the reply.
 fn send_to_leader(cluster: &mut Cluster, request: Request) {
     if let Some(leader) = cluster.processes.leaders().pop() {
         cluster.print_event(format_args!("{request:?}"));
@@ -103,7 +114,8 @@ fn propose(cluster: &mut Cluster, command: Command) {
     send_to_leader(cluster, Request::Propose(Proposal::Metadata(Box::new(command))));
 }
 
-fn spec(cluster: &Cluster, replication_factor: u16) -> TopicSpec {
+fn new_topic_spec(cluster: &Cluster, replication_factor: u16) -> TopicSpec {
+    // The request ID makes the name unique.
     let name = format!("topic{}", cluster.processes.last_request_id);
     TopicSpec {
         name,
@@ -116,7 +128,7 @@ fn spec(cluster: &Cluster, replication_factor: u16) -> TopicSpec {
 
 fn create_topic(cluster: &mut Cluster) {
     let replication_factor = *pick(&mut cluster.rng, &[2, 3, 3, 3, 4, 5]);
-    let spec = spec(cluster, replication_factor);
+    let spec = new_topic_spec(cluster, replication_factor);
     let first_partition = 0;
     let partition_count = 4;
     if let Ok(assignments) = planning::assign(
@@ -129,11 +141,11 @@ fn create_topic(cluster: &mut Cluster) {
     }
 }
 
-/// Gives a topic the state that it has after a restore: all its records are on one node, and it wants two copies in sync.
+/// Creates a topic as it is after the restore of a backup: its records are on one node, but it needs three replicas, two of them in sync.
 fn imitate_restore(cluster: &mut Cluster) {
     let initial_factor = 1;
     let final_factor = 3;
-    let spec = spec(cluster, initial_factor);
+    let spec = new_topic_spec(cluster, initial_factor);
     let name = spec.name.clone();
     // The first node always has a large disk.
     let first_node = cluster.node_ids()[0];
@@ -142,11 +154,12 @@ fn imitate_restore(cluster: &mut Cluster) {
     propose(cluster, Command::CreateTopic { spec, assignments });
     let Some((topic, _)) = cluster.metadata().topic_named(&name) else { return };
     fill_topic(cluster, topic);
-    let version = 1;
-    send_to_leader(cluster, Request::set_replication_factor(topic, version, final_factor));
+    // Each change of a topic's configuration names the version that it replaces.
+    let initial_version = 1;
+    send_to_leader(cluster, Request::set_replication_factor(topic, initial_version, final_factor));
     let raise_min_in_sync = Command::ConfigureTopic {
         topic,
-        version: version + 1,
+        version: initial_version + 1,
         min_in_sync: Some(2),
         recovery: None,
         retention: None,
@@ -159,14 +172,11 @@ fn imitate_restore(cluster: &mut Cluster) {
 
 fn change_replication_factor(cluster: &mut Cluster) {
     let Some(topic) = random_topic(cluster) else { return };
-    let version = cluster.metadata().topic(topic).map_or(0, |topic| topic.version);
+    let version = cluster.metadata().topic(topic).expect("the topic exists").version;
     let replication_factor = *pick(&mut cluster.rng, &[1, 2, 3, 4, 5]);
-    let has_surplus = |topic: &Topic| {
-        topic.partitions.iter().any(|partition| partition.replicas.len() > topic.spec.replicas.into())
-    };
-    // While no partition has too many replicas, the controller has not chosen which to drop. It must not prefer the nodes that
-    // are down now.
-    if !cluster.metadata().topics().any(|(_, topic)| has_surplus(topic)) {
+    // While no partition has too many replicas, the controller has not chosen which to drop. When it does, it must not keep
+    // the nodes that are down now.
+    if !cluster.metadata().topics().any(|(_, topic)| has_surplus_replicas(topic)) {
         let mut down_nodes = cluster.node_ids();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
         cluster.checker.down_before_surplus.extend(down_nodes);
@@ -174,14 +184,22 @@ fn change_replication_factor(cluster: &mut Cluster) {
     send_to_leader(cluster, Request::set_replication_factor(topic, version, replication_factor));
 }
 
+/// Returns whether a partition of the topic has more replicas than the replication factor.
+fn has_surplus_replicas(topic: &Topic) -> bool {
+    let replication_factor = usize::from(topic.spec.replicas);
+    topic.partitions.iter().any(|partition| partition.replicas.len() > replication_factor)
+}
+
 fn toggle_draining(cluster: &mut Cluster, node: NodeId) {
     let node_info = cluster.metadata().node(node).expect("all nodes have registered");
-    let command = Command::SetDraining { node, seen: node_info.changed, is_draining: !node_info.is_draining };
+    let seen_version = node_info.changed;
+    let command = Command::SetDraining { node, seen: seen_version, is_draining: !node_info.is_draining };
     propose(cluster, command);
 }
 
 fn rebalance_or_delete(cluster: &mut Cluster) {
     let command = if cluster.rng.chance(1, 2) {
+        // There is no plan if the cluster is balanced.
         admin::plan(cluster.metadata())
     } else {
         random_topic(cluster).map(|topic| Command::DeleteTopic { topic })
@@ -197,13 +215,13 @@ fn fill_random_topic(cluster: &mut Cluster) {
     }
 }
 
-/// Writes about one or two segments to each partition of a topic, as far as they accept records.
+/// Writes up to two segments of records to each partition of a topic, unless the partition refuses one.
 fn fill_topic(cluster: &mut Cluster, topic: TopicId) {
-    let partition_count = cluster.metadata().topic(topic).map_or(0, |topic| topic.partitions.len());
+    let partition_count = cluster.metadata().topic(topic).expect("the topic exists").partitions.len();
     let value_bytes = cluster.rng.between(2000, 8000);
     cluster.print_event(format_args!("topic {topic} gets records of {value_bytes} bytes"));
     for number in 0..saturating_u32(partition_count) {
-        for _ in 0..16 {
+        for _ in 0..RECORDS_PER_FILL {
             let is_acknowledged = write_record(cluster, PartitionId { topic, number }, value_bytes);
             if !is_acknowledged {
                 break;
@@ -216,16 +234,19 @@ fn fill_topic(cluster: &mut Cluster, topic: TopicId) {
 
 /// Produces one record. Returns whether it was acknowledged.
 fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64) -> bool {
-    let Some(leader) = cluster.metadata().partition(partition).and_then(|record| record.leader) else {
+    let Some(leader) = cluster.metadata().partition(partition).and_then(|state| state.leader) else {
         return false;
     };
     let Some(process) = cluster.processes.running.get(&leader) else { return false };
+    // The leader decides by its own metadata, which may be older than the checker's.
     let partition_at_leader = process
         .machine
         .replicas()
         .and_then(|replicas| replicas.replica(partition))
         .map(|replica| replica.view().partition.clone());
-    let records = records::encode(&[Record { key: None, value: vec![7; to_usize(value_bytes)].into() }]);
+    let records =
+        records::encode(&[Record { key: None, value: vec![FILLER_BYTE; to_usize(value_bytes)].into() }]);
+    // An empty record is only a probe, which fills no disk.
     if value_bytes > 0 {
         cluster.checker.count_produced_bytes(partition, to_u64(records.len()));
     }
@@ -233,12 +254,12 @@ fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64)
         Produce { acks: Acks::All, timeout: Duration::from_millis(1500), count: 1, stamp: None, records };
     let reply = cluster
         .call_node(leader, Request::Ask { partition, epoch: None, ask: PartitionRequest::Produce(produce) });
-    if let Some(Reply::Told(Ok(Answer::Produced { first: Some(first) }))) = reply {
-        cluster.checker.acknowledged_end_offsets.insert(partition, first.next());
+    let Some(Reply::Told(result)) = reply else { return false };
+    if let Ok(Answer::Produced { first: Some(record_offset) }) = result {
+        cluster.checker.acknowledged_end_offsets.insert(partition, record_offset.next());
         return true;
     }
-    let lacks_replicas =
-        matches!(reply, Some(Reply::Told(Err(PartitionRequestError::NotEnoughReplicas { .. }))));
+    let lacks_replicas = matches!(result, Err(PartitionRequestError::NotEnoughReplicas { .. }));
     let is_blocked_by_move =
         lacks_replicas && partition_at_leader.as_ref().is_some_and(are_original_replicas_in_sync);
     assert!(!is_blocked_by_move, "a move blocks the writes to {partition}");
@@ -247,12 +268,12 @@ fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64)
 
 /// Returns whether all replicas are in the ISR, apart from those that a move is adding.
 fn are_original_replicas_in_sync(partition: &Partition) -> bool {
-    let original_replicas =
-        partition.reassignment.as_ref().map_or(&partition.replicas, |reassignment| &reassignment.original);
-    partition.eligible.is_empty() && original_replicas.iter().all(|node| partition.in_sync.contains(node))
+    // A partition has eligible leader replicas only while its ISR is below the minimum size.
+    let is_isr_large_enough = partition.eligible.is_empty();
+    is_isr_large_enough && replicas_before_move(partition).iter().all(|node| partition.in_sync.contains(node))
 }
 
-/// Ends all faults. The cluster must reach its goal, and then stay as it is.
+/// Ends all faults. The cluster must finish its moves, and then stay as it is.
 fn settle(cluster: &mut Cluster) {
     cluster.print_event(format_args!("the faults end"));
     cluster.cut_links.clear();
@@ -272,9 +293,9 @@ fn settle(cluster: &mut Cluster) {
         }
     }
     // A settled cluster can have a misplaced partition only because no disk has space for it.
-    let has_unlimited_space = |_, _| true;
+    let has_unlimited_space = |_partition, _node| true;
     let lacks_space_for_placement = misplacement(cluster.metadata(), &has_unlimited_space).is_some();
-    cluster.checker.marks.add(Mark::LeftShort, lacks_space_for_placement.into());
+    cluster.checker.marks.add_if(Mark::LeftShort, lacks_space_for_placement);
     check_records(cluster);
 }
 
@@ -311,9 +332,14 @@ fn has_space(cluster: &Cluster, id: PartitionId, node: NodeId) -> bool {
     needed_bytes <= cluster.hosts[&node].capacity_bytes
 }
 
+/// Checks that each in-sync replica has all acknowledged records.
 fn check_records(cluster: &Cluster) {
     for (id, end_offset) in &cluster.checker.acknowledged_end_offsets {
-        for node in cluster.metadata().partition(*id).iter().flat_map(|partition| &partition.in_sync) {
+        let Some(partition) = cluster.metadata().partition(*id) else {
+            // The topic was deleted.
+            continue;
+        };
+        for node in &partition.in_sync {
             let replica = cluster.processes.node(*node).replicas().and_then(|replicas| replicas.replica(*id));
             assert!(
                 replica.is_some_and(|replica| replica.log().end >= *end_offset),

@@ -1,4 +1,7 @@
-//! Follows the metadata, the disks and the records, and checks the rules that hold at all times.
+//! Observes the metadata, the disks and the records, and checks two rules about *moves*, the reassignments of replicas.
+//!
+//! - A partition with too many replicas never drops an in-sync one in favor of a node that the controller knows to be down.
+//! - A move never fills a disk.
 
 use std::collections::BTreeSet;
 
@@ -14,25 +17,28 @@ pub(super) struct Checker {
     pub(super) marks: MarkCounts,
     /// The newest metadata of any node.
     pub(super) metadata: Metadata,
-    /// Index of the last change of `metadata`.
+    /// Log index of the last change of `metadata`.
     metadata_index: LogIndex,
     /// Number of changes of any partition's replicas.
     pub(super) move_count: u64,
     /// Bytes that were sent to each partition.
     pub(super) produced_bytes: SortedMap<PartitionId, u64>,
-    /// End of the acknowledged records of each partition.
+    /// The offset after the last acknowledged record of each partition.
     pub(super) acknowledged_end_offsets: SortedMap<PartitionId, Offset>,
+    /// Nodes whose disks are full.
     pub(super) full_nodes: BTreeSet<NodeId>,
-    /// Nodes whose disks only moves can fill: each had no replica to catch up when a move to it began, and no record was produced since.
+    /// Nodes whose disks nothing but a move can fill.
+    ///
+    /// Each had no lagging replica when a move to it began, and no record has been produced since.
     filled_only_by_moves: BTreeSet<NodeId>,
-    /// Nodes that have been down since before any partition had a replica too many.
+    /// Nodes that have been down since before any partition had more replicas than its replication factor.
     pub(super) down_before_surplus: BTreeSet<NodeId>,
     /// Whether enough time has passed since the last record for the controller to know of it.
     pub(super) controller_knows_all_records: bool,
 }
 
 impl Checker {
-    /// Takes the metadata of a node if it is the newest. Returns a description of each change of replicas.
+    /// Adopts the metadata of a node at a log index, if it is the newest. Returns a description of each change of replicas.
     pub(super) fn observe_metadata(&mut self, index: LogIndex, metadata: &Metadata) -> Vec<String> {
         if index <= self.metadata_index {
             return Vec::new();
@@ -42,8 +48,9 @@ impl Checker {
         let mut changes = Vec::new();
         for (id, after) in metadata.all_partitions() {
             let Some(before) = previous_metadata.partition(id) else {
-                self.marks
-                    .add(Mark::CreatedDuringRestart, (after.in_sync.len() < after.replicas.len()).into());
+                // The partition is new. A replica begins outside the ISR only if its node is inactive.
+                let has_inactive_replica = after.in_sync.len() < after.replicas.len();
+                self.marks.add_if(Mark::CreatedDuringRestart, has_inactive_replica);
                 continue;
             };
             if before.replicas != after.replicas || before.reassignment != after.reassignment {
@@ -54,6 +61,7 @@ impl Checker {
         changes
     }
 
+    /// Checks and counts a change of a partition's replicas, or the start or the end of its reassignment.
     fn observe_move(&mut self, before: &Partition, after: &Partition) {
         self.move_count += 1;
         let drops_in_sync_replica =
@@ -65,20 +73,20 @@ impl Checker {
                 "a partition has dropped a replica in favor of a node that is down"
             );
         }
-        let original_replicas =
-            before.reassignment.as_ref().map_or(&before.replicas, |reassignment| &reassignment.original);
-        if after.reassignment.is_none() {
+        let has_move_ended = after.reassignment.is_none();
+        if has_move_ended {
+            let original_replicas = replicas_before_move(before);
             let spans_more_racks = after.replicas.len() == original_replicas.len()
                 && self.rack_count(&after.replicas) > self.rack_count(original_replicas);
-            self.marks.add(Mark::Respread, spans_more_racks.into());
-            self.marks.add(Mark::Grown, (after.replicas.len() > original_replicas.len()).into());
-            self.marks.add(Mark::Shrunk, (after.replicas.len() < original_replicas.len()).into());
-            self.marks.add(
-                Mark::Canceled,
-                (before.reassignment.is_some() && after.replicas == *original_replicas).into(),
-            );
+            let is_canceled = before.reassignment.is_some() && after.replicas == original_replicas;
+            self.marks.add_if(Mark::Respread, spans_more_racks);
+            self.marks.add_if(Mark::Grown, after.replicas.len() > original_replicas.len());
+            self.marks.add_if(Mark::Shrunk, after.replicas.len() < original_replicas.len());
+            self.marks.add_if(Mark::Canceled, is_canceled);
         }
-        for node in after.adding().filter(|node| !before.replicas.contains(node)) {
+        let new_replicas = after.adding().filter(|node| !before.replicas.contains(node));
+        for node in new_replicas {
+            // The controller can tell whether a replica fits only if it knows all data that the disk will receive.
             if self.controller_knows_all_records && !self.is_catching_up(node) {
                 self.filled_only_by_moves.insert(node);
             }
@@ -86,8 +94,15 @@ impl Checker {
     }
 
     fn rack_count(&self, replicas: &[NodeId]) -> usize {
-        let racks = replicas.iter().filter_map(|node| self.metadata.node(*node)?.rack.as_ref());
-        racks.collect::<BTreeSet<_>>().len()
+        let mut racks = BTreeSet::new();
+        for node in replicas {
+            if let Some(node_info) = self.metadata.node(*node)
+                && let Some(rack) = &node_info.rack
+            {
+                racks.insert(rack);
+            }
+        }
+        racks.len()
     }
 
     /// Returns whether a node has a replica outside the ISR that no move is adding.
@@ -99,23 +114,33 @@ impl Checker {
         })
     }
 
-    /// Counts a batch that is being produced.
+    /// Counts a batch that is being produced. It may fill any disk, and the controller does not know of it yet.
     pub(super) fn count_produced_bytes(&mut self, id: PartitionId, bytes: u64) {
         *self.produced_bytes.entry(id).or_default() += bytes;
         self.controller_knows_all_records = false;
         self.filled_only_by_moves.clear();
     }
 
-    /// Records whether a disk is full, which no move may cause. Returns whether that has changed.
+    /// Notes whether the disk of a node is full, which no move may cause. Returns whether its state has changed.
     pub(super) fn observe_disk(&mut self, node: NodeId, is_full: bool) -> bool {
         let has_changed = if is_full { self.full_nodes.insert(node) } else { self.full_nodes.remove(&node) };
-        if has_changed {
-            assert!(
-                !(is_full && self.filled_only_by_moves.contains(&node)),
-                "a move has filled the disk of node {node}"
-            );
-            self.marks.add(if is_full { Mark::Filled } else { Mark::SpaceFreed }, 1);
+        if !has_changed {
+            return false;
         }
-        has_changed
+        if is_full {
+            assert!(!self.filled_only_by_moves.contains(&node), "a move has filled the disk of node {node}");
+            self.marks.add(Mark::Filled, 1);
+        } else {
+            self.marks.add(Mark::SpaceFreed, 1);
+        }
+        true
+    }
+}
+
+/// Returns the replicas that a partition had before its current move, or its replicas if it is not moving.
+pub(super) fn replicas_before_move(partition: &Partition) -> &[NodeId] {
+    match &partition.reassignment {
+        Some(reassignment) => &reassignment.original,
+        None => &partition.replicas,
     }
 }

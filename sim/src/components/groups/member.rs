@@ -17,8 +17,11 @@ use super::{AssignedReader, Event, FAULTS_END_MILLIS, Mark, Member, World, resul
 const REVOCATION_TIMEOUT_MILLIS: u64 = 1500;
 /// Interval at which a member polls its timers and the topic.
 const TICK_MILLIS: u64 = 150;
-/// Bytes of records that a reader requests at a time.
+/// Maximum bytes of records that a reader requests at a time.
 const READ_BYTES_MAX: u32 = 1000;
+
+/// Maximum number of records that an application takes at a time if it processes them in chunks.
+const CHUNK_RECORDS_MAX: usize = 4;
 
 /// Whether a member continues after an event.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -38,8 +41,10 @@ impl World {
         Instant::ORIGIN + Duration::from_millis(self.now_millis)
     }
 
+    /// Opens a session, and starts a member in it.
     pub(super) fn add_member(&mut self) {
-        let session = self.next_entry_context(None).index;
+        // The ID of a session is the index of the log entry that opens it.
+        let session = self.next_entry_context().index;
         let partition_count = self.partition_count();
         let commit_interval = Duration::from_millis(self.rng.between(1, 2500));
         let hand_over_within = Duration::from_millis(REVOCATION_TIMEOUT_MILLIS);
@@ -61,7 +66,7 @@ impl World {
         self.schedule(session, Event::Tick);
     }
 
-    /// Ends a member. Its requests still arrive, and its session lasts for a while.
+    /// Stops a member at once, as a crash does. Its requests in flight still arrive, and its session ends after a delay.
     pub(super) fn stop_member(&mut self, session: LogIndex) {
         self.members.remove(&session);
         self.schedule(session, Event::EndSession);
@@ -74,9 +79,9 @@ impl World {
         }
     }
 
-    /// Lets the store answer a request, or passes an event to its member.
+    /// Lets the store answer a request of a member, or passes an event to the member.
     pub(super) fn on_event(&mut self, session: LogIndex, event: Event) {
-        let input = match event {
+        let store_response = match event {
             Event::EndSession => return self.end_session(session),
             Event::Transact(_) if !self.live_sessions.contains(&session) => {
                 return self.schedule(session, Event::SessionLost);
@@ -85,43 +90,50 @@ impl World {
                 GroupInput::Transacted(self.transact(Some(session), &transaction))
             }
             Event::Query(query @ Query::Scan(_)) => GroupInput::Scanned(self.query(&query)),
+            // Members send no other queries than scans and watches.
             Event::Query(watch) => {
                 let response: Changes = self.query(&watch);
                 if response.changes.is_empty() {
                     // The watch waits at the store, which is modelled by polling.
-                    let retry_at = self.now_millis + self.rng.between(1, TICK_MILLIS);
-                    self.queue.push(retry_at, (session, Event::Query(watch)));
+                    let retry_millis = self.now_millis + self.rng.between(1, TICK_MILLIS);
+                    self.queue.push(retry_millis, (session, Event::Query(watch)));
                     return;
                 }
-                let is_delivered = self.rng.chance(9, 10);
-                GroupInput::Watched(is_delivered.then_some(response))
+                // `None` tells the member that the store has compacted the changes.
+                let are_changes_retained = self.rng.chance(9, 10);
+                GroupInput::Watched(are_changes_retained.then_some(response))
             }
             Event::Read { .. }
             | Event::Input(_)
             | Event::Processed(_)
             | Event::SessionLost
             | Event::Leave
-            | Event::Tick => {
-                let Some(mut member) = self.members.remove(&session) else { return };
-                let status = self.on_member_event(session, &mut member, event);
-                if status == MemberStatus::Running {
-                    self.members.insert(session, member);
-                } else {
-                    // The session of a member ends soon after it, as after a crash. One that did not want to leave is replaced.
-                    self.stop_member(session);
-                    if !member.is_leaving {
-                        self.add_member();
-                    }
-                }
-                return;
-            }
+            | Event::Tick => return self.deliver_to_member(session, event),
         };
-        self.schedule(session, Event::Input(input));
+        self.schedule(session, Event::Input(store_response));
+    }
+
+    /// Passes an event to a member, if it is running. A member that ends without wanting to leave is replaced.
+    fn deliver_to_member(&mut self, session: LogIndex, event: Event) {
+        // The member is taken out of the map, so that it can be borrowed beside the world.
+        let Some(mut member) = self.members.remove(&session) else { return };
+        match self.on_member_event(session, &mut member, event) {
+            MemberStatus::Running => {
+                self.members.insert(session, member);
+            }
+            MemberStatus::Ended => {
+                self.stop_member(session);
+                if !member.is_leaving {
+                    self.add_member();
+                }
+            }
+        }
     }
 
     fn on_member_event(&mut self, session: LogIndex, member: &mut Member, event: Event) -> MemberStatus {
         let now = self.now();
-        if self.now_millis < member.paused_until_millis {
+        let is_paused = self.now_millis < member.paused_until_millis;
+        if is_paused {
             self.queue.push(member.paused_until_millis, (session, event));
             return MemberStatus::Running;
         }
@@ -168,8 +180,12 @@ impl World {
                     self.schedule(session, Event::Query(Query::Watch { range, after }))
                 }
                 GroupOutput::Transact(transaction) => self.schedule(session, Event::Transact(transaction)),
+                // In these three outputs, `number` is that of a partition.
                 GroupOutput::Start { number, token, position } => {
-                    let reader = position.map_or(Reader::new(StartAt::Earliest), Reader::resume);
+                    let reader = match position {
+                        Some(committed_position) => Reader::resume(committed_position),
+                        None => Reader::new(StartAt::Earliest),
+                    };
                     member.readers.insert(number, AssignedReader { token, reader });
                     self.schedule(session, Event::Read { number, token });
                 }
@@ -209,18 +225,22 @@ impl World {
             assert!(!member.reads_any_partition(), "a member reads while it leaves");
             return;
         }
-        let is_at_end = member.group.is_at_end();
-        let records_max = if self.processes_in_chunks { 4 } else { usize::MAX };
-        let Some(records) = member.group.take_at_most(records_max) else { return };
-        assert!(!is_at_end, "a member at the end of its partitions had records");
+        let was_at_end = member.group.is_at_end();
+        let taken = if self.processes_in_chunks {
+            member.group.take_at_most(CHUNK_RECORDS_MAX)
+        } else {
+            member.group.take()
+        };
+        let Some(records) = taken else { return };
+        assert!(!was_at_end, "a member at the end of its partitions had records");
         member.is_processing = true;
         let is_too_slow = self.has_failures && self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 40);
         if is_too_slow {
-            return self
-                .queue
-                .push(self.now_millis + 2 * REVOCATION_TIMEOUT_MILLIS, (session, Event::Processed(records)));
+            let processed_millis = self.now_millis + 2 * REVOCATION_TIMEOUT_MILLIS;
+            self.queue.push(processed_millis, (session, Event::Processed(records)));
+        } else {
+            self.schedule(session, Event::Processed(records));
         }
-        self.schedule(session, Event::Processed(records));
     }
 
     fn finish_processing(&mut self, member: &mut Member, taken: GroupRecords) {
@@ -232,16 +252,18 @@ impl World {
             has_reader,
             "whether partition {partition_number} is read"
         );
-        // The group has work as long as the member owns the partition of these records.
-        if self.processes_in_chunks && member.group.has_work() {
+        // The taken records stop counting as work when the member loses their partition.
+        let still_owns_partition = member.group.has_work();
+        if self.processes_in_chunks && still_owns_partition {
             return self.finish_chunk(member, &taken);
         }
         let values = taken.records.into_iter().map(|consumed| consumed.record.value);
-        if !member.group.has_work() {
+        if !still_owns_partition {
             assert!(self.has_failures, "a partition was given up before its records were finished");
             self.mark(Mark::SlowApplicationRevoked);
         } else if self.commits_results {
             member.group.handle(self.now(), GroupInput::Commit(results_transaction(values)));
+            // The application stays busy until `GroupOutput::Committed`.
             return;
         } else {
             for value in values {
@@ -253,6 +275,7 @@ impl World {
         member.group.handle(self.now(), GroupInput::Finished);
     }
 
+    /// Lets the partition answer the next request of a reader. `token` is the fencing token of the reader's assignment.
     fn read_partition(
         &mut self,
         session: LogIndex,
@@ -261,14 +284,19 @@ impl World {
         reader: &mut Reader,
     ) {
         let id = PartitionId { topic: self.topic, number: partition_number };
-        let request = reader.request(READ_BYTES_MAX, Duration::ZERO);
+        let wait_max = Duration::ZERO;
+        let request = reader.request(READ_BYTES_MAX, wait_max);
         let next_read = Event::Read { number: partition_number, token };
         let Some(partition) = self.partitions.get(&partition_number) else {
             // The topic was recreated with fewer partitions.
             return self.poll_later(session, next_read);
         };
-        let step = reader.answered(id, partition.epoch, partition.answer(&request));
-        let Some(position) = reader.position().cloned() else { return self.poll_later(session, next_read) };
+        let answer = partition.answer(&request);
+        let step = reader.answered(id, partition.epoch, answer);
+        let Some(position) = reader.position().cloned() else {
+            // The reader has not found its start offset yet.
+            return self.poll_later(session, next_read);
+        };
         match step {
             ReaderStep::Records(records) if records.is_empty() => self.poll_later(session, next_read),
             ReaderStep::Records(records) => {
@@ -295,15 +323,18 @@ impl World {
         self.queue.push(self.now_millis + delay_millis, (session, read));
     }
 
+    /// Counts the reason why a reader could not continue at its position.
     fn on_discontinuity(&mut self, partition_number: u32, discontinuity: &Discontinuity) {
-        if let Discontinuity::Differs { from: None, .. } = discontinuity {
-            // The reader cannot tell where the logs diverge, so it reads the whole partition again.
-            if let Some(partition) = self.partitions.get(&partition_number) {
-                self.repeatable_records.extend(partition.retained_values());
+        if let Discontinuity::Differs { from: divergence_offset, .. } = discontinuity {
+            if divergence_offset.is_some() {
+                self.mark(Mark::LogDiverged);
+            } else {
+                // The reader cannot tell where the logs diverge, so it reads the whole partition again.
+                if let Some(partition) = self.partitions.get(&partition_number) {
+                    self.repeatable_records.extend(partition.retained_values());
+                }
+                self.mark(Mark::LogDivergedAtUnknownOffset);
             }
-            self.mark(Mark::LogDivergedAtUnknownOffset);
-        } else if let Discontinuity::Differs { .. } = discontinuity {
-            self.mark(Mark::LogDiverged);
         } else if *discontinuity == Discontinuity::Replaced {
             self.mark(Mark::TopicRecreated);
         } else {

@@ -2,8 +2,11 @@
 //!
 //! The members run the production `Group` and `Reader` machines and the production key-value store. The cluster is a
 //! model, so a seed takes milliseconds. Members join, leave, crash, pause and lose their sessions. Leaders change,
-//! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. One
-//! seed in three has no failures, and in one of five the applications process their records in chunks.
+//! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. In one
+//! seed of five, the applications process their records in chunks.
+//!
+//! *Failures* are the faults after which a record may be delivered again, such as crashes and unclean elections. One seed in
+//! three has none. Each member has a session in the store, whose ID is a log index.
 //!
 //! | Invariant | Applies |
 //! |---|---|
@@ -41,7 +44,7 @@ use crate::kit::runtime::panics::caught;
 const FAULTS_END_MILLIS: u64 = 6000;
 /// Time at which the run ends.
 const RUN_END_MILLIS: u64 = 30_000;
-/// Prefix of the key that an application writes for each record.
+/// Prefix of the key that an application writes as the *result* of processing a record.
 const RESULT_PREFIX: &[u8] = b"result/";
 
 marks! {
@@ -82,13 +85,14 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         marks: MarkCounts::default(),
     };
     let violation = caught(|| world.run()).err();
-    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
     now_millis: u64,
     rng: Stream,
     verbose: bool,
+    /// Whether this run injects the faults after which a record may be delivered again.
     has_failures: bool,
     /// Whether applications commit a result with each record.
     commits_results: bool,
@@ -101,8 +105,10 @@ struct World {
     applied_index: LogIndex,
     /// Sessions that have not ended. A session can outlive its member, or end before it.
     live_sessions: BTreeSet<LogIndex>,
+    /// Builds the keys under which the store holds the group's members and offsets.
     keys: GroupKeys,
     topic: TopicId,
+    /// The partitions of the topic, by their numbers.
     partitions: SortedMap<u32, Partition>,
     /// The running members, by their sessions.
     members: SortedMap<LogIndex, Member>,
@@ -114,6 +120,7 @@ struct World {
 }
 
 struct Member {
+    /// The member's side of the group protocol.
     group: Group,
     /// The reader of each assigned partition, by its number.
     readers: SortedMap<u32, AssignedReader>,
@@ -140,17 +147,16 @@ enum Event {
     /// The store ends the member's session.
     EndSession,
     /// The reader of partition `number` sends its next request, if its assignment still has this fencing token.
-    Read {
-        number: u32,
-        token: LogIndex,
-    },
+    Read { number: u32, token: LogIndex },
     /// A response reaches the member.
     Input(GroupInput),
     /// The application has processed these records.
     Processed(GroupRecords),
     /// The member learns that its session has ended.
     SessionLost,
+    /// The application wants to leave the group.
     Leave,
+    /// The member checks its timers and the number of partitions.
     Tick,
 }
 
@@ -161,6 +167,7 @@ impl World {
             let next_action_millis = self.now_millis + self.rng.between(1, 30);
             self.run_until(next_action_millis);
         }
+        // No more writes come that would update the high watermarks.
         for partition in self.partitions.values_mut() {
             partition.stale_high_watermark = None;
         }
@@ -205,25 +212,36 @@ impl World {
     fn take_random_action(&mut self) {
         let partition_count = self.partition_count();
         let partition_number = saturating_u32(self.rng.below(partition_count.into()));
-        // One of four places in the group is drawn. Only a vacant place is joined, so groups stay small.
-        let session = self.members.keys().nth(to_usize(self.rng.below(4))).copied();
+        // One of four slots is drawn, which may hold a member. A new member needs a vacant slot, so groups stay small.
+        let slot = to_usize(self.rng.below(4));
+        let slot_member = self.members.keys().nth(slot).copied();
         let partition = self.partitions.get_mut(&partition_number).expect("numbers have no gaps");
+        // The rolls from 180 on are failures.
         let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
-        match roll {
-            0..8 if session.is_none() => self.add_member(),
-            0..6 if let Some(session) = session => self.schedule(session, Event::Leave),
-            8 => self.add_partition(),
-            9..40 => partition.elect_leader(&mut self.rng),
-            // The rolls from 180 on are failures.
-            180..187 => self.repeatable_records.extend(partition.elect_unclean_leader(&mut self.rng)),
-            187..189 => partition.trim(&mut self.rng),
-            189 if self.rng.chance(1, 4) => self.recreate_topic(partition_number + 1),
-            190..192 => self.reset_position(partition_number),
-            192..195 if let Some(session) = session => self.stop_member(session),
-            195..198 if let Some(session) = session => self.pause_member(session),
-            198.. if let Some(session) = session => self.end_session(session),
-            // The rolls from 40 to 179 append records, and so do those whose guards have failed.
-            _ => partition.append(self.now_millis, saturating_u32(self.rng.between(1, 3))),
+        match (roll, slot_member) {
+            (0..8, None) => self.add_member(),
+            (0..6, Some(session)) => self.schedule(session, Event::Leave),
+            (8, _) => self.add_partition(),
+            (9..40, _) => partition.elect_leader(&mut self.rng),
+            (180..187, _) => {
+                // A later election can bring the lost records back.
+                let lost_values = partition.elect_unclean_leader(&mut self.rng);
+                self.repeatable_records.extend(lost_values);
+            }
+            (187..189, _) => partition.trim(&mut self.rng),
+            (189, _) if self.rng.chance(1, 4) => {
+                let new_partition_count = partition_number + 1;
+                self.recreate_topic(new_partition_count);
+            }
+            (190..192, _) => self.reset_position(partition_number),
+            (192..195, Some(session)) => self.stop_member(session),
+            (195..198, Some(session)) => self.pause_member(session),
+            (198.., Some(session)) => self.end_session(session),
+            // All other cases, mainly the rolls from 40 to 179, append records.
+            _ => {
+                let record_count = saturating_u32(self.rng.between(1, 3));
+                partition.append(self.now_millis, record_count);
+            }
         }
     }
 
@@ -245,7 +263,10 @@ impl World {
             PartitionId { topic: self.topic, number: partition_number },
             Offset::default(),
         );
-        self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
+        // The fence evicts all members, so that none of them overwrites the new offset.
+        let reset = self.keys.fence().then(self.keys.store(&start));
+        let operator_session = None;
+        self.transact(operator_session, &reset);
     }
 
     fn partition_count(&self) -> u32 {
@@ -256,32 +277,34 @@ impl World {
         self.marks.add(mark, 1);
     }
 
-    /// Schedules an event after a random network delay.
+    /// Schedules an event after a random network delay, which is sometimes long while faults are injected.
     fn schedule(&mut self, session: LogIndex, event: Event) {
         let delay_max_millis =
             if self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 8) { 300 } else { 5 };
         self.queue.push(self.now_millis + self.rng.between(1, delay_max_millis), (session, event));
     }
 
-    /// Advances the log by one entry, and returns its context. `session` is that in which the entry's command runs.
-    fn next_entry_context(&mut self, session: Option<LogIndex>) -> Context {
+    /// Advances the log by one entry, and returns the context in which the store applies it.
+    fn next_entry_context(&mut self) -> Context {
         self.applied_index = self.applied_index.next();
+        // A feature level is named after the feature that it introduced.
         let feature_level = kv::SYSTEM_KEYS;
-        let mut context = Context::new(self.applied_index, feature_level);
-        context.session = session;
-        context
+        Context::new(self.applied_index, feature_level)
     }
 
     fn end_session(&mut self, session: LogIndex) {
-        let context = self.next_entry_context(None);
+        let context = self.next_entry_context();
         self.live_sessions.remove(&session);
         self.store.session_ended(&context, session);
     }
 
+    /// Applies a transaction to the store. Checks that it repeats no result, and that no partition has two owners afterwards.
     fn transact(&mut self, session: Option<LogIndex>, transaction: &Transaction) -> Transacted {
-        let context = self.next_entry_context(session);
+        let mut context = self.next_entry_context();
+        context.session = session;
         let transacted: Transacted = decode(&self.store.apply_in(&context, &transaction.encode()));
-        if !transacted.is_met {
+        let are_conditions_met = transacted.is_met;
+        if !are_conditions_met {
             self.mark(Mark::TransactionRejected);
             return transacted;
         }

@@ -12,13 +12,13 @@ use rivven_cluster::time::WallSeconds;
 #[derive(Clone, Default)]
 pub(super) struct Partition {
     pub(super) epoch: LeaderEpoch,
-    /// All batches, also those before the start.
+    /// All batches, including the deleted ones before `start_offset`.
     batches: Vec<Batch>,
     /// The log start offset. The records before it are deleted.
     start_offset: Offset,
     /// Log of the leader before the last unclean election. The next unclean election can bring it back.
     previous_log: Vec<Batch>,
-    /// The outdated high watermark that a new leader reports until its first write.
+    /// The stale high watermark that a new leader reports until its first write.
     pub(super) stale_high_watermark: Option<Offset>,
 }
 
@@ -32,47 +32,55 @@ impl Partition {
         let new_records: Vec<Record> = (0..record_count)
             .map(|position| Record { key: None, value: format!("{time_millis}.{position}").into() })
             .collect();
-        let first = self.end_offset();
-        let epoch = self.epoch;
-        let time = WallSeconds::UNKNOWN;
-        let records = records::encode(&new_records);
-        self.batches.push(Batch { first, epoch, count: record_count, stamp: None, time, records });
+        self.batches.push(Batch {
+            first: self.end_offset(),
+            epoch: self.epoch,
+            count: record_count,
+            // The producer is not idempotent, so the batch has no sequence number.
+            stamp: None,
+            time: WallSeconds::UNKNOWN,
+            records: records::encode(&new_records),
+        });
         self.stale_high_watermark = None;
     }
 
+    /// Elects a leader with the same log. Its high watermark may be stale.
     pub(super) fn elect_leader(&mut self, rng: &mut Stream) {
         self.epoch = self.epoch.next();
-        let earlier_end = self.random_boundary(rng);
-        self.stale_high_watermark = rng.chance(1, 2).then_some(earlier_end);
+        let earlier_high_watermark = self.random_boundary(rng);
+        self.stale_high_watermark = rng.chance(1, 2).then_some(earlier_high_watermark);
     }
 
-    /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
+    /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the values of the lost records.
     pub(super) fn elect_unclean_leader(&mut self, rng: &mut Stream) -> Vec<Bytes> {
         let previous_values = self.retained_values();
-        let end = self.random_boundary(rng);
-        if self.previous_log.is_empty() || rng.chance(1, 2) {
-            self.previous_log = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
-        }
-        // `previous_log` now holds the log of the new leader.
-        core::mem::swap(&mut self.batches, &mut self.previous_log);
+        let truncation_offset = self.random_boundary(rng);
+        let truncates = self.previous_log.is_empty() || rng.chance(1, 2);
+        let new_log = if truncates {
+            self.batches.iter().filter(|batch| batch.end() <= truncation_offset).cloned().collect()
+        } else {
+            core::mem::take(&mut self.previous_log)
+        };
+        self.previous_log = core::mem::replace(&mut self.batches, new_log);
         self.elect_leader(rng);
         let remaining_values = self.retained_values();
         previous_values.into_iter().filter(|value| !remaining_values.contains(value)).collect()
     }
 
+    /// Deletes the records before a random offset, as retention does.
     pub(super) fn trim(&mut self, rng: &mut Stream) {
         self.start_offset = self.random_boundary(rng);
         self.stale_high_watermark = None;
         self.previous_log.clear();
     }
 
-    /// Draws an offset, and rounds it down to the end of a batch.
+    /// Draws an offset from the start to the end of the log, and rounds it down to the end of a batch, or to 0.
     fn random_boundary(&self, rng: &mut Stream) -> Offset {
         let offset = Offset::new(rng.between(self.start_offset.value(), self.end_offset().value() + 1));
         self.batches.iter().map(Batch::end).rfind(|end| *end <= offset).unwrap_or_default()
     }
 
-    /// Returns the values of all records from the start on.
+    /// Returns the values of the records that are not deleted.
     pub(super) fn retained_values(&self) -> Vec<Bytes> {
         let retained_batches = self.batches.iter().filter(|batch| self.start_offset < batch.end());
         let decoded = retained_batches
@@ -80,6 +88,7 @@ impl Partition {
         decoded.map(|record| record.value).collect()
     }
 
+    /// Answers a reader as the leader would. A reader requests either records or the offsets of the log.
     pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
         let start = self.start_offset;
         let high_watermark = self.stale_high_watermark.unwrap_or(self.end_offset());
@@ -91,15 +100,16 @@ impl Partition {
                 followers: Vec::new(),
             });
         };
-        // With an outdated high watermark, a leader cannot tell that an offset is beyond the end.
+        // With a stale high watermark, a leader cannot tell that an offset is beyond the end.
         let is_beyond_end = high_watermark < consume.from && self.stale_high_watermark.is_none();
         if consume.from < start || is_beyond_end {
             return Err(PartitionRequestError::OutOfRange { start, end: high_watermark });
         }
         let unread_batches =
             self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= high_watermark);
-        // A reader that bisects the log requests one byte, because it needs only one batch.
-        let batch_count_max = if consume.bytes == 1 { 1 } else { 3 };
+        // A reader that searches for the offset at which its log has diverged requests one byte, because it needs only one batch.
+        let wants_one_batch = consume.bytes == 1;
+        let batch_count_max = if wants_one_batch { 1 } else { 3 };
         let batches = unread_batches.take(batch_count_max).cloned().collect();
         Ok(Answer::Consumed { batches, high_watermark })
     }

@@ -1,4 +1,4 @@
-//! Arguments of a client's calls over QUIC. The cluster has no fault, so each call has exactly one right result.
+//! Makes a client's calls over QUIC with valid and invalid arguments. The cluster has no fault, so each has one right result.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -24,43 +24,42 @@ use crate::kit::runtime::choice::pick;
 
 const RECORD_COUNT: u64 = 3;
 const GROUP: &str = "team/readers";
-/// The host from which the operator connects.
+/// Number of the simulated host from which the operator connects.
 const OPERATOR_HOST: u8 = 1;
 /// Number of the certificate authority that has issued the credentials of the cluster.
 const ISSUER: usize = 0;
-/// The members have the IDs from 1 to this.
+/// The nodes of the cluster have the IDs from 1 to this.
 const NODE_COUNT: u64 = 3;
 
-pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
+/// A release of the simulated ledger: a state machine that this cluster does not run.
+type ForeignMachine = Ledger<2>;
+
+pub(super) fn check(rng: &mut Stream, _marks: &mut MarkCounts) {
+    // Starting a cluster is slow, so most seeds skip this check.
     if !rng.chance(1, 8) {
         return;
     }
     let seed = Seed::new(rng.draw());
     run_paused(seed, async {
         let mut cluster = start_cluster(seed).await;
+        // A far client runs on a host of its own, across the simulated link.
         let client = cluster.far_client();
         let partition_manager = open_manager(client.clone()).await;
-        let topic =
-            partition_manager.create_topic(NewTopic::new(TOPIC, 1)).await.expect("a topic is created");
-        let partition_count = *pick(rng, &[1, 2]);
-        let second_creation = partition_manager.create_topic(NewTopic::new(TOPIC, partition_count)).await;
-        assert_eq!(
-            second_creation.ok(),
-            (partition_count == 1).then_some(topic),
-            "only an identical topic can be created twice"
-        );
+        create_topic_twice(rng, &partition_manager).await;
         let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
         for _ in 0..RECORD_COUNT {
             producer.send(Record::default()).await.expect("a record is written");
         }
         let mut consumer = consume_in_group(rng, &partition_manager).await;
         check_deletion_after_resume(rng, &partition_manager).await;
-        let watch_error = client.watch(Range::key("a"), Some(LogIndex::new(1 << 40))).await.err();
+        let index_beyond_log = LogIndex::new(1 << 40);
+        let watch_error = client.watch(Range::key("a"), Some(index_beyond_log)).await.err();
         assert!(
             matches!(watch_error, Some(ClientError::Refused(_))),
             "a watch beyond the log: {watch_error:?}"
         );
-        let foreign_query_result = client.typed::<Ledger<2>>().query(&Query::Deposited(0)).await;
+        let any_ledger_query = Query::Deposited(0);
+        let foreign_query_result = client.typed::<ForeignMachine>().query(&any_ledger_query).await;
         assert!(
             matches!(foreign_query_result, Err(ClientError::Answer(_))),
             "a query of another machine: {foreign_query_result:?}"
@@ -74,6 +73,7 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
             &cluster.far_client(),
         )
         .await;
+        // A lineage is the ID and the generation of a cluster. This client expects that of another cluster.
         let misdirected_client = cluster.far_client();
         misdirected_client.expect_lineage("1.1.1".parse().expect("a lineage"));
         let refusal =
@@ -82,7 +82,7 @@ pub(super) fn check(rng: &mut Stream, _: &mut MarkCounts) {
     });
 }
 
-/// Starts three sound nodes on a fast link without delay.
+/// Starts three healthy nodes on a fast link without delay.
 async fn start_cluster(seed: Seed) -> Cluster {
     let bandwidth_mbits = 100;
     let round_trip = Duration::ZERO;
@@ -91,25 +91,42 @@ async fn start_cluster(seed: Seed) -> Cluster {
     Cluster::start(Wire::new(bandwidth_mbits, round_trip, queue_delay_max, seed), overloaded_node).await
 }
 
-/// Reads to the end. Each commit first tries a transaction that it must refuse, or whose condition fails.
+/// Creates a topic with one partition, and then again with the same or another number of partitions.
+async fn create_topic_twice(rng: &mut Stream, partition_manager: &PartitionManager) {
+    let partition_count = 1;
+    let topic = partition_manager
+        .create_topic(NewTopic::new(TOPIC, partition_count))
+        .await
+        .expect("a topic is created");
+    let second_partition_count = *pick(rng, &[1, 2]);
+    let second_result = partition_manager.create_topic(NewTopic::new(TOPIC, second_partition_count)).await;
+    let expected_topic = if second_partition_count == partition_count { Some(topic) } else { None };
+    assert_eq!(second_result.ok(), expected_topic, "only an identical topic can be created twice");
+}
+
+/// Reads the topic to its end as a group member. After each read, it tries to commit with a transaction that cannot succeed.
 async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) -> GroupConsumer {
-    let consumer =
-        GroupConsumer::join(Arc::clone(partition_manager), GROUP, TOPIC, GroupSettings::default()).await;
-    let mut consumer = consumer.expect("a member joins");
+    let mut consumer =
+        GroupConsumer::join(Arc::clone(partition_manager), GROUP, TOPIC, GroupSettings::default())
+            .await
+            .expect("a member joins");
     let mut end_offset = Offset::default();
     while let Some(records) = consumer.next_before_end().await.expect("records are read") {
         end_offset = records.position.offset();
         let put = Operation::put("result", "1");
-        // `None` stands for a transaction that the member must refuse.
-        let (changes, expected_is_met) = match rng.below(3) {
-            0 => (Transaction::new().otherwise(put), None),
-            1 => (Transaction { then: vec![put; OPERATIONS_MAX], ..Transaction::new() }, None),
-            _ => (Transaction::new().when("absent", Test::Present).then(put), Some(false)),
+        let (transaction, is_valid) = match rng.below(3) {
+            // A commit cannot have an `otherwise` branch.
+            0 => (Transaction::new().otherwise(put), false),
+            // These operations leave no room for the one that stores the offset.
+            1 => (Transaction { then: vec![put; OPERATIONS_MAX], ..Transaction::new() }, false),
+            // The condition fails.
+            _ => (Transaction::new().when("absent", Test::Present).then(put), true),
         };
-        assert_eq!(
-            consumer.commit_with(changes).await.ok().map(|transacted| transacted.is_met),
-            expected_is_met
-        );
+        let commit_result = consumer.commit_with(transaction).await;
+        assert_eq!(commit_result.is_ok(), is_valid);
+        if let Ok(transacted) = commit_result {
+            assert!(!transacted.is_met);
+        }
         if rng.chance(1, 2) {
             consumer.commit().await.expect("a position is committed");
         }
@@ -119,13 +136,14 @@ async fn consume_in_group(rng: &mut Stream, partition_manager: &Arc<PartitionMan
     consumer
 }
 
-/// Deletes with a consumer that has resumed at a position, and has not validated it yet.
+/// Deletes the records before an offset, with a consumer that has resumed there and has not validated its position yet.
 async fn check_deletion_after_resume(rng: &mut Stream, partition_manager: &Arc<PartitionManager>) {
     let offset = Offset::new(rng.below(RECORD_COUNT));
+    let partition_number = 0;
     let found_position = GroupPositions::new(Arc::clone(partition_manager), GROUP, TOPIC)
-        .find(0, StartAt::Offset(offset))
-        .await;
-    let found_position = found_position.expect("the offset is in the log");
+        .find(partition_number, StartAt::Offset(offset))
+        .await
+        .expect("the offset is in the log");
     assert_eq!(found_position.offset(), offset, "the position of an offset");
     // Some positions have only the offset, without the leader epochs that validate it.
     let position = if rng.chance(1, 3) {
@@ -138,7 +156,9 @@ async fn check_deletion_after_resume(rng: &mut Stream, partition_manager: &Arc<P
     assert_eq!(log_start, Ok(offset), "the start of the log after a deletion");
 }
 
+/// Renews a certificate, revokes one, and restricts the grants of a client.
 async fn check_access_changes(rng: &mut Stream, operator: &Client, client: &Client) {
+    // A client can renew its certificate only with one of the same name.
     let name = *pick(rng, &["client", "a.client", "operator"]);
     let new_credentials =
         credentials(Holder { principal: name.parse().expect("a principal"), certificate: 1 }, ISSUER);
@@ -148,19 +168,21 @@ async fn check_access_changes(rng: &mut Stream, operator: &Client, client: &Clie
         "a renewal as {name}"
     );
 
-    let node = node_id(rng.between(1, 5));
+    // The certificate of a member cannot be revoked. The last of these IDs belongs to no member.
+    let node = node_id(rng.between(1, NODE_COUNT + 2));
     let certificate = credentials(Caller::Node(node), ISSUER).sender().certificate.expect("it has an ID");
     let revoke_result = operator.revoke(Revocation::Certificate(certificate)).await;
     let is_protected = matches!(revoke_result, Err(AccessError::Refused(PolicyError::Member(_))));
     let is_member = node.value() <= NODE_COUNT;
     assert_eq!(is_protected, is_member, "revoking the certificate of node {node}: {revoke_result:?}");
 
+    // A client sees the group only with a grant for groups, and without a key prefix of its own.
     let resource = *pick(rng, &[Resource::Group, Resource::Key]);
     let grants = vec![Grant::new(Access::Read, resource, "team/")];
     operator.restrict(Caller::Client.into(), grants).await.expect("a client is restricted");
     let prefix = *pick(rng, &["", "other/"]);
     let groups =
         GroupPositions::list(&client.with_prefix(prefix)).await.expect("any client lists its groups");
-    let sees_group = resource == Resource::Group && prefix.is_empty();
-    assert_eq!(groups.len(), usize::from(sees_group), "{groups:?}");
+    let expected_group_count = if resource == Resource::Group && prefix.is_empty() { 1 } else { 0 };
+    assert_eq!(groups.len(), expected_group_count, "{groups:?}");
 }

@@ -1,4 +1,6 @@
-//! Files of credentials, as people assemble and save them. The latest certificate and its key are found in any order.
+//! Reads files of credentials as operators assemble and save them.
+//!
+//! The library must find the latest certificate and its key in any order of the PEM sections, and refuse damaged files.
 #![expect(clippy::disallowed_methods, reason = "credentials are read from files")]
 
 use std::fs;
@@ -14,7 +16,11 @@ use crate::cluster::world::identities::{Holder, authority, credentials};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
-// Positions in the array of the three files.
+/// The PEM sections of the three files of a holder: those of the trusted CA, of its certificates, and of its keys.
+type PemFiles = [Vec<String>; FILE_COUNT];
+
+const FILE_COUNT: usize = 3;
+// Positions in `PemFiles`. The CA's file is the first.
 const CERTIFICATE_FILE: usize = 1;
 const KEY_FILE: usize = 2;
 
@@ -23,18 +29,20 @@ const OWN_CA: usize = 0;
 const OTHER_CA: usize = 1;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+/// The mode of a file that only its owner can read and write.
+const PRIVATE_MODE: u32 = 0o600;
 
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
     let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
+    // The certificate with the higher number expires later.
     let old_credentials = credentials(Holder { principal, certificate: 1 }, OWN_CA);
     let latest_credentials = credentials(Holder { principal, certificate: 2 }, OWN_CA);
     write_authority(directory.path());
 
-    // The PEM sections of the three files: those of the CA, of the certificates and of the keys.
-    let mut files = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
+    let mut files: PemFiles = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
     let includes_old_credentials = rng.chance(1, 2);
     let credentials_to_write = if includes_old_credentials {
         vec![&latest_credentials, &old_credentials]
@@ -50,20 +58,19 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     if !is_intact {
         damage(rng, &mut files);
     }
-    // The three parts are saved in one file, or each in its own.
-    let file_names = if rng.chance(1, 2) { ["all.pem"; 3] } else { ["trusted.pem", "own.pem", "own.key"] };
-    for name in file_names {
-        let sections = file_names
-            .iter()
-            .zip(&files)
-            .filter(|(file_name, _)| **file_name == name)
-            .flat_map(|(_, sections)| sections);
-        save_pem(rng, &path(name), sections.cloned().collect());
+    // The three files are merged into one, or saved separately.
+    let file_names =
+        if rng.chance(1, 2) { ["all.pem"; FILE_COUNT] } else { ["trusted.pem", "own.pem", "own.key"] };
+    for file_name in file_names {
+        save_pem(rng, &path(file_name), sections_named(&files, file_names, file_name));
     }
     let [ca_path, certificate_path, key_path] = file_names.map(path);
     let result = Credentials::read(&ca_path, &certificate_path, &key_path);
     assert_eq!(result.is_ok(), is_intact, "wrong verdict on {file_names:?}: {result:?}");
-    let Ok(loaded_credentials) = result else { return marks.add(Mark::CredentialsRefused, 1) };
+    let Ok(loaded_credentials) = result else {
+        marks.add(Mark::CredentialsRefused, 1);
+        return;
+    };
     assert!(
         loaded_credentials == latest_credentials && loaded_credentials != old_credentials,
         "{file_names:?} were read as other credentials"
@@ -74,31 +81,41 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
         "an ID must name one certificate"
     );
 
-    assert!(
-        loaded_credentials
-            != loaded_credentials
-                .clone()
-                .trusting(&credentials(Holder { principal, certificate: 2 }, OTHER_CA))
-    );
-    // The path is a missing file, a directory, or a link to itself. Only the first can be written.
-    let unusable_path = directory.path().join(pick(rng, &["absent", ".", "loop"]));
-    std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
-    assert!(Credentials::read(&ca_path, &unusable_path, &key_path).is_err(), "{unusable_path:?} was read");
-    assert_eq!(
-        loaded_credentials.write(&unusable_path, &unusable_path).is_ok(),
-        unusable_path.ends_with("absent"),
-        "writing {unusable_path:?}"
-    );
+    // Credentials that trust a second CA are not equal to the original ones.
+    let foreign_credentials = credentials(Holder { principal, certificate: 2 }, OTHER_CA);
+    assert!(loaded_credentials != loaded_credentials.clone().trusting(&foreign_credentials));
 
-    // A service may read its file through another name.
-    let link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
-    link(key_path.clone(), path("link")).expect("a writable directory");
-    loaded_credentials.write(&key_path, &key_path).expect("a writable directory");
-    let reread = Credentials::read(&path("link"), &path("link"), &path("link"));
+    // The path is a missing file, a directory, or a link to itself. None can be read, and only the first can be written.
+    let unreadable_path = directory.path().join(pick(rng, &["absent", ".", "loop"]));
+    std::os::unix::fs::symlink("loop", path("loop")).expect("a writable directory");
     assert!(
-        reread.is_ok_and(|reread| reread == latest_credentials),
+        Credentials::read(&ca_path, &unreadable_path, &key_path).is_err(),
+        "{unreadable_path:?} was read"
+    );
+    let is_written = loaded_credentials.write(&unreadable_path, &unreadable_path).is_ok();
+    assert_eq!(is_written, unreadable_path.ends_with("absent"), "writing {unreadable_path:?}");
+
+    // A service may read its file through a link, which must survive when all parts are written to the file of the key.
+    let link_path = path("link");
+    let create_link = if rng.chance(1, 2) { fs::hard_link } else { std::os::unix::fs::symlink };
+    create_link(key_path.clone(), link_path.clone()).expect("a writable directory");
+    loaded_credentials.write(&key_path, &key_path).expect("a writable directory");
+    let link_result = Credentials::read(&link_path, &link_path, &link_path);
+    assert!(
+        link_result.is_ok_and(|linked_credentials| linked_credentials == latest_credentials),
         "a link does not lead to the new credentials"
     );
+}
+
+/// Returns the sections of all files that are saved as `wanted_name`.
+fn sections_named(files: &PemFiles, file_names: [&str; FILE_COUNT], wanted_name: &str) -> Vec<String> {
+    let mut sections = Vec::new();
+    for (file_name, file) in file_names.into_iter().zip(files) {
+        if file_name == wanted_name {
+            sections.extend_from_slice(file);
+        }
+    }
+    sections
 }
 
 /// Writes the files of the CA into an empty directory, and checks that they can be read back.
@@ -117,29 +134,37 @@ fn overwrite_credentials(
     key_path: &Path,
 ) {
     // A new key keeps the mode of the key that it replaces. If the file was empty, the key is private.
-    let (previous_content, mode) = *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
+    let (previous_content, previous_mode) =
+        *pick(rng, &[("", 0o600), ("", 0o644), ("key", 0o640), ("key", 0o644)]);
     fs::write(key_path, previous_content).expect("a writable directory");
-    fs::set_permissions(key_path, fs::Permissions::from_mode(mode)).expect("its own file");
+    fs::set_permissions(key_path, fs::Permissions::from_mode(previous_mode)).expect("its own file");
     credentials.write(certificate_path, key_path).expect("a writable directory");
     let actual_mode = key_path.metadata().expect("a file that was written").mode() & 0o777;
-    assert_eq!(actual_mode, if previous_content.is_empty() { 0o600 } else { mode }, "the mode of a key");
+    let expected_mode = if previous_content.is_empty() { PRIVATE_MODE } else { previous_mode };
+    assert_eq!(actual_mode, expected_mode, "the mode of a key");
 }
 
-/// Empties a file, marks the keys as encrypted, or puts an invalid character into the sections of a file.
-fn damage(rng: &mut Stream, files: &mut [Vec<String>; 3]) {
-    let (file, original, replacement) = match rng.below(3) {
-        0 => return files[below(rng, 3)].clear(),
-        1 => (KEY_FILE, "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
-        _ => (below(rng, 3), "\n-----END", "!\n-----END"),
-    };
-    for section in &mut files[file] {
+fn damage(rng: &mut Stream, files: &mut PemFiles) {
+    match rng.below(3) {
+        // A file is empty.
+        0 => files[below(rng, FILE_COUNT)].clear(),
+        // The keys are labeled as encrypted.
+        1 => replace_in_sections(&mut files[KEY_FILE], "PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
+        // The sections of a file end with a character that is not Base64.
+        _ => replace_in_sections(&mut files[below(rng, FILE_COUNT)], "\n-----END", "!\n-----END"),
+    }
+}
+
+fn replace_in_sections(sections: &mut [String], original: &str, replacement: &str) {
+    for section in sections {
         *section = section.replace(original, replacement);
     }
 }
 
-/// Writes sections in a random order, as one of several editors would.
+/// Writes PEM sections in a random order, with the line breaks and the encoding of a random editor.
 pub(super) fn save_pem(rng: &mut Stream, path: &Path, mut sections: Vec<String>) {
     sections.sort_by_cached_key(|_| rng.draw());
+    // The last kind indents the lines, as in text that was pasted from YAML.
     let line_break = *pick(rng, &["\n", "\r\n", "\r", "\n    "]);
     let text = sections.concat().replace('\n', line_break);
     let bytes = match rng.below(3) {
